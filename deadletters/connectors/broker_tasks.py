@@ -1,12 +1,24 @@
 """Recognise Celery tasks among the messages of a broker. No serializer other than JSON is ever run."""
 
+import bz2
 import json
+import lzma
+import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from kombu import compression
+
 from deadletters.connectors.celery.messages import is_task
+
+MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
+_DECOMPRESSORS: Mapping[str, Callable[[], Any]] = {
+    "application/x-gzip": zlib.decompressobj,
+    "application/x-bz2": bz2.BZ2Decompressor,
+    "application/x-lzma": lzma.LZMADecompressor,
+}
 
 
 def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object) -> tuple[str, str] | None:
@@ -19,6 +31,18 @@ def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object)
                 case {"task": str(name), "id": str(task_id), "args": _, "kwargs": _}:
                     return name, task_id
     return None
+
+
+def decompress(headers: Mapping[str, Any], body: bytes) -> bytes:
+    """Return a task's body as its worker sees it, or unchanged if it is damaged or too large."""
+    if method := headers.get("compression"):
+        with suppress(Exception):  # Each library has its own errors.
+            if method not in _DECOMPRESSORS:
+                return bytes(compression.decompress(body, method))  # Brotli or Zstandard, if it is installed.
+            decompressor = _DECOMPRESSORS[method]()
+            content: bytes = decompressor.decompress(body, MAX_DECOMPRESSED_BYTES)
+            return content if decompressor.eof else body
+    return body
 
 
 def open_envelope(text: str) -> tuple[bytes, dict[str, Any], dict[str, Any]] | None:

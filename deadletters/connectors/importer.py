@@ -16,7 +16,8 @@ from django.db.models.functions import Now
 
 from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
 from deadletters.connectors.receipts import find_tokens, store_receipts
-from deadletters.connectors.storage import ImportOutcome, lock_imports, record_successes, store_messages
+from deadletters.connectors.salvage import store_or_salvage
+from deadletters.connectors.storage import ImportOutcome, lock_imports, record_successes
 from deadletters.models import ConnectorState, DeadLetter
 from queues.core.redaction import mask_and_truncate
 from queues.core.text import escape_controls
@@ -169,10 +170,10 @@ def _store(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
     if batch.messages and receipts:
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
-        lock_imports(connector)
+        lock_imports(connector, batch.messages)
         tokens = find_tokens([*(each.token for each in batch.messages), *(each.token for each in receipts)])
         list(DeadLetter.objects.filter(pk__in=[each.dead_letter_id for each in tokens.values()]).locked().values("pk"))
-    stored = store_messages(connector, batch.messages)
+    stored = store_or_salvage(connector, batch.messages)
     store_receipts(connector, receipts)
     record_successes(connector, batch.successes)
     return Counter(message.outcome for message in stored)

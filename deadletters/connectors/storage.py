@@ -1,7 +1,7 @@
 """Turn imported messages into dead letters. See `sql/connectors.sql`."""
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -12,16 +12,21 @@ from typing import Any, NamedTuple
 from uuid import UUID, uuid5
 
 from django.db import connection, transaction
-from django.db.models import F
+from django.db.models import F, Q
 from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
 
 from deadletters.connectors import typed_json
 from deadletters.connectors.base import Connector, ImportedMessage
+from deadletters.connectors.broker_tasks import decompress, identify_task
+from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER
 from deadletters.connectors.receipts import IssuedToken, find_tokens
+from deadletters.connectors.sightings import BROKER, WORKER, Sightings
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
+from deadletters.core.db import fetch_all
 from deadletters.models import ConnectorState, DeadLetter
+from deadletters.parsing.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from queues import hooks
 from queues.conf import conf
@@ -49,9 +54,12 @@ _FIND_LETTERS_SQL = """
 SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destination,
        l.origin ->> 'identity', l.origin ->> 'digest',
        encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
-       ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id)
+       ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
+       l.original_id, coalesce(l.origin ->> 'side', CASE l.origin ->> 'label' WHEN 'Celery' THEN 'worker' END),
+       (l.origin -> 'sightings')::text, l.occurrence_count,
+       l.last_recovery_at
   FROM wh_dead_letters l
- WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_letters(%s, %s::uuid[])))
+ WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
  ORDER BY l.dead_letter_id
    FOR UPDATE OF l
 """
@@ -82,6 +90,15 @@ class _Letter(NamedTuple):
     digest: str | None
     body_digest: str
     import_keys: list[UUID | None]
+    original_id: UUID | None
+    side: str | None
+    sightings_json: str | None
+    occurrence_count: int
+    last_recovery_at: datetime | None
+
+    @property
+    def sightings(self) -> Sightings:
+        return Sightings.load(json.loads(self.sightings_json or "null"), self.side)
 
 
 @dataclass(frozen=True)
@@ -93,6 +110,7 @@ class _Entry:
         source_ids: The `source_id` for its letter, and a fallback in case a letter with another digest has that ID.
         token: The message's token, if it was issued and the connector may use it.
         import_key: Identifies this failure of the message, so that importing it twice has no effect.
+        side: Where a Celery task was seen. None for any other message.
     """
 
     index: int
@@ -102,15 +120,34 @@ class _Entry:
     source_ids: tuple[UUID, UUID]
     token: IssuedToken | None
     import_key: UUID
+    side: str | None
 
     @classmethod
-    def build(cls, index: int, message: ImportedMessage, token: IssuedToken | None) -> "_Entry":
-        identity = _escape(message.identity) if message.identity else None
-        digest = sha256(json.dumps([message.type, message.destination or None]).encode() + message.body).hexdigest()
-        source_id = _get_source_id(identity) if identity else uuid7()
+    def build(cls, index: int, message: ImportedMessage, token: IssuedToken | None, connector: Connector) -> "_Entry":
+        identity = key = _escape(message.identity) if message.identity else None
+        side, queue, body = WORKER if connector.runs_in_consumers else None, message.destination, message.body
+        if task := _identify_broker_task(connector, message):
+            # It gets the keys that the worker's report of the same task has.
+            message, key = replace(message, type=task[0]), _escape(task[1])
+            side, queue, body = BROKER, message.consumer_queue or queue, decompress(message.headers, body)
+        digest = sha256(json.dumps([message.type, queue or None]).encode() + body).hexdigest()
+        source_id = _get_source_id(key) if key else uuid7()
         alternative_id = UUID(int=source_id.int ^ int(digest[:32], 16))
         import_key = uuid5(_NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str))
-        return cls(index, message, identity, digest, (source_id, alternative_id), token, import_key)
+        return cls(index, message, identity, digest, (source_id, alternative_id), token, import_key, side)
+
+    def is_repeated_in(self, letter: _Letter) -> bool:
+        """Return True if this report has been imported before."""
+        is_known = self.import_key in letter.import_keys or str(self.import_key) in letter.sightings.paired
+        return is_known and not self.message.is_first_fetch
+
+    def pair_with(self, letter: _Letter) -> tuple[Sightings, int] | None:
+        """Return the result of `Sightings.pair` if the other side has already reported this failure."""
+        failed_at, recovered_at = self.message.failed_at, letter.last_recovery_at
+        # A failure after a recovery, but without its token, belongs to a task that was sent again with the same ID.
+        if not self.side or (not self.message.token and failed_at and recovered_at and failed_at > recovered_at):
+            return None
+        return letter.sightings.pair(self.side, self.message.token, self.import_key)
 
     def is_redelivery_of(self, letter: _Letter, connector: Connector) -> bool:
         """Return True if this is the letter's own message.
@@ -119,6 +156,10 @@ class _Entry:
         """
         if connector.runs_in_consumers and self.identity and self.identity == letter.identity:
             return True  # A task keeps its ID if it retries in another queue, or replaces itself with another task.
+        # A task's connector has checked that the token belongs to the task that this header names.
+        is_same_task = self.message.headers.get(RECOVERED_TASK_HEADER) or self.digest == letter.digest
+        if is_same_task and self.side and letter.side and BROKER in (self.side, letter.side):
+            return True
         is_outbox_letter = letter.digest is None  # Its destination is a route, not the consumer's queue.
         has_same_destination = is_outbox_letter or self.message.destination in (None, letter.destination)
         has_same_type = letter.message_type == (excerpt(self.message.type, _MAX_TYPE_LENGTH) or "unknown")
@@ -134,14 +175,17 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     """Create or reopen the letters of imported messages, and return one result for each message, in order.
 
     Any content can be stored: an unreadable body is kept as bytes, and overlong error text is truncated.
-    Locks: an advisory lock for the connector, then letters in id order, then the connector's state.
+    Locks: those of `lock_imports`, then letters in id order, then the connector's state.
     """
     if not messages:
         return []
     results: dict[int, StoredMessage] = {}
-    lock_imports(connector)
+    lock_imports(connector, messages)
     tokens = find_tokens((message.token for message in messages), connector)
-    pending = [_Entry.build(index, each, tokens.get(parse_token(each.token))) for index, each in enumerate(messages)]
+    pending = [
+        _Entry.build(index, message, tokens.get(parse_token(message.token)), connector)
+        for index, message in enumerate(messages)
+    ]
     while pending:  # Each pass stores at least the first entry.
         pending = _store_distinct(connector, pending, results)
 
@@ -157,10 +201,18 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     return [results[index] for index in range(len(messages))]
 
 
-def lock_imports(connector: Connector) -> None:
-    """Keep other transactions from storing the connector's messages. Call it before locking any letter."""
+def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> None:
+    """Keep other transactions from storing the same messages. Call it before locking any letter."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
+        if connector.runs_in_consumers or any(_identify_broker_task(connector, message) for message in messages):
+            cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import_tasks'))")
+
+
+def _identify_broker_task(connector: Connector, message: ImportedMessage) -> tuple[str, str] | None:
+    if connector.runs_in_consumers or not connector.polls:
+        return None
+    return identify_task(message.headers, message.body, message.properties.get("content_type"))
 
 
 @transaction.atomic
@@ -169,7 +221,9 @@ def record_successes(connector: Connector, identities: Sequence[str]) -> None:
     if not identities:
         return
     source_ids = [_get_source_id(_escape(identity)) for identity in identities]
-    letters = DeadLetter.objects.filter(source_table=connector.name, source_id__in=source_ids).unrecovered()
+    ids = [row[0] for row in fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])]
+    sources = Q(source_table=connector.name) | (Q(origin__side=BROKER) if connector.runs_in_consumers else Q())
+    letters = DeadLetter.objects.filter(sources, pk__in=ids).unrecovered()
     for letter_id, origin in letters.locked().values_list("pk", "origin"):
         if SUCCESS_WARNING not in (warnings := origin.get("warnings", [])):
             DeadLetter.objects.filter(pk=letter_id).update(
@@ -188,57 +242,89 @@ def _get_source_id(identity: str) -> UUID:
     return as_uuid(identity) or uuid5(_NAMESPACE, identity)
 
 
+class _Letters:
+    """The existing letters that some entries may belong to. Creating it locks them."""
+
+    def __init__(self, connector: Connector, entries: Sequence[_Entry]) -> None:
+        token_ids = [entry.token.dead_letter_id for entry in entries if entry.token]
+        source_ids = [source_id for entry in entries if entry.identity or entry.side for source_id in entry.source_ids]
+        letters = [
+            _Letter(*row) for row in fetch_all(_FIND_LETTERS_SQL, [uuid_array(token_ids), uuid_array(source_ids)])
+        ]
+        self.connector = connector
+        self.by_id = {letter.id: letter for letter in letters}
+        self.own = {letter.source_id: letter for letter in letters if letter.source == connector.name}
+        self.by_content: defaultdict[tuple[UUID, str | None], list[_Letter]] = defaultdict(list)
+        for letter in letters:
+            self.by_content[letter.original_id or letter.source_id, letter.digest].append(letter)
+
+    def match(self, entry: _Entry) -> tuple[_Letter | None, IssuedToken | None, UUID]:
+        """Return the entry's letter, its token if that belongs to the letter, and the `source_id` for a new letter."""
+        source_id = entry.source_ids[0]
+        letter = self.by_id.get(entry.token.dead_letter_id) if entry.token else None
+        if letter and entry.is_redelivery_of(letter, self.connector):
+            return letter, entry.token, source_id
+        # A producer can reuse an id. Reopening its letter would then discard one of the two messages.
+        if source_id in self.own and self.own[source_id].digest != entry.digest:
+            source_id = entry.source_ids[1]
+        if source_id in self.own:
+            return self.own[source_id], None, source_id
+        for letter in (letter for key in entry.source_ids for letter in self.by_content[key, entry.digest]):
+            is_related = letter.source == self.connector.name or {entry.side, letter.side} == {WORKER, BROKER}
+            # A letter that was recovered with an edit can no longer send this body, so it takes no new failure.
+            if is_related and (not letter.original_id or entry.is_repeated_in(letter) or entry.pair_with(letter)):
+                return letter, None, source_id
+        return None, None, source_id
+
+
 def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[int, StoredMessage]) -> list[_Entry]:
     """Store one entry per letter and add it to `results`. Return the other entries, for the next pass."""
-    token_ids = [entry.token.dead_letter_id for entry in entries if entry.token]
-    source_ids = [source_id for entry in entries if entry.identity for source_id in entry.source_ids]
-    with connection.cursor() as cursor:
-        cursor.execute(_FIND_LETTERS_SQL, [uuid_array(token_ids), connector.name, uuid_array(source_ids)])
-        letters = [_Letter(*row) for row in cursor.fetchall()]
-    by_id = {letter.id: letter for letter in letters}
-    by_source_id = {letter.source_id: letter for letter in letters if letter.source == connector.name}
-
-    serializer = _Serializer(connector)
-    rows, bodies, deferred = [], [], []
+    letters, serializer = _Letters(connector, entries), _Serializer(connector)
+    rows, bodies, pairs, deferred = [], [], [], []
     changed: set[UUID] = set()
     for entry in entries:
-        letter = by_id.get(entry.token.dead_letter_id) if entry.token else None
-        token = entry.token if letter and entry.is_redelivery_of(letter, connector) else None
-        source_id = entry.source_ids[0]
-        if token is None:
-            # A producer can reuse an id. Reopening its letter would then discard one of the two messages.
-            if source_id in by_source_id and by_source_id[source_id].digest != entry.digest:
-                source_id = entry.source_ids[1]
-            letter = by_source_id.get(source_id)
-
-        key = letter.id if letter else source_id
-        is_repeated = letter and entry.import_key in letter.import_keys and not entry.message.is_first_fetch
-        if letter and (is_repeated or (token and token.has_succeeded_after(entry.message.failed_at))):
+        letter, token, source_id = letters.match(entry)
+        if letter and (entry.is_repeated_in(letter) or (token and token.has_succeeded_after(entry.message.failed_at))):
             results[entry.index] = StoredMessage(letter.id, ImportOutcome.DUPLICATE)
-        elif key in changed:
+            continue
+        if (key := letter.id if letter else source_id) in changed:
             deferred.append(entry)
-        else:
-            changed.add(key)
-            result = results[entry.index] = (
-                StoredMessage(letter.id, ImportOutcome.REOPENED)
-                if letter
-                else StoredMessage(uuid7(), ImportOutcome.CREATED)
-            )
-            keys = {"dead_letter_id": result.dead_letter_id, "source_id": source_id, "import_key": entry.import_key}
-            recovery = {
-                "token_id": token and token.id,
-                "token_cycle": token and token.cycle,
-                # Some sources cannot carry a token. If a source sends receipts, it can.
-                "ends_recovery": bool(token or (letter and not connector.sends_receipts)),
-            }
-            rows.append({**keys, **recovery, "is_new": not letter, **serializer.serialize(entry)})
-            bodies.append(entry.message.body)
+            continue
+        changed.add(key)
+
+        row = {"dead_letter_id": letter.id if letter else uuid7(), **serializer.serialize(entry)}
+        is_foreign = bool(letter and letter.source != connector.name)
+        if is_foreign and entry.side == BROKER and letter and letter.side:
+            row["origin"].pop("warnings", None)  # They are about a redelivery by this connector.
+        if letter and (pair := entry.pair_with(letter)):
+            row["origin"]["sightings"] = pair[0]._asdict()
+            pairs.append({**row, "event_data": None, "number": pair[1], "is_from_worker": entry.side == WORKER})
+            results[entry.index] = StoredMessage(letter.id, ImportOutcome.DUPLICATE)
+            continue
+        if letter and entry.side:
+            sightings = letter.sightings.add(entry.side, entry.message.token, letter.occurrence_count + 1)
+            row["origin"]["sightings"] = sightings._asdict()
+        elif entry.side and entry.message.token:  # The token's own letter has been purged.
+            row["origin"]["sightings"] = Sightings([], []).add(entry.side, entry.message.token, 1)._asdict()
+        row |= {
+            "source_id": source_id,
+            "import_key": entry.import_key,
+            "is_new": not letter,
+            "keeps_message": bool(token) or is_foreign,
+            "token_id": token and token.id,
+            "token_cycle": token and token.cycle,
+            # Some sources cannot carry a token. If a source sends receipts, it can.
+            "ends_recovery": bool(token or (letter and not is_foreign and not connector.sends_receipts)),
+        }
+        rows.append(row)
+        bodies.append(entry.message.body)
+        outcome = ImportOutcome.REOPENED if letter else ImportOutcome.CREATED
+        results[entry.index] = StoredMessage(row["dead_letter_id"], outcome)
     if rows:
-        with connection.cursor() as cursor:
-            cursor.execute(
-                "SELECT deadletters_import(%s, %s, %s::bytea[])",
-                [connector.name, json.dumps(rows, default=str), bodies],
-            )
+        arguments = [connector.name, json.dumps(rows, default=str), bodies]
+        fetch_all("SELECT deadletters_import(%s, %s, %s::bytea[])", arguments)
+    if pairs:
+        fetch_all("SELECT deadletters_pair_sightings(%s)", [json.dumps(pairs, default=str)])
     return deferred
 
 
@@ -249,6 +335,7 @@ class _Serializer:
         self.connector = connector
         self.limits = conf().payload_limits()
         self.excerpt = cache(excerpt)
+        self.mask_error_line = cache(mask_error_line)
         self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint]] = {}
 
     def serialize(self, entry: _Entry) -> dict[str, Any]:
@@ -267,14 +354,18 @@ class _Serializer:
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
             destination = None
             unrecoverable_reason = "The name of its destination is too long or has control characters."
+        warnings = list(message.warnings)
+        if f'{{"{typed_json.APPROXIMATE}":' in json.dumps(metadata):
+            warnings.append("A header or property could not be stored exactly. Recovery sends it as text.")
         origin = {
             "label": self.connector.label,
             "identity": entry.identity,
             "digest": entry.digest,
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
-            "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in message.warnings],
+            "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in warnings],
             "is_read_only": not self.connector.supports_edits,
+            "side": entry.side,
         }
         failed_at = None
         if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
@@ -290,6 +381,7 @@ class _Serializer:
             "origin": {key: value for key, value in origin.items() if value},
             "failure_reason": int(message.reason),
             "error_text": failure.text if message.failure else None,
+            "error_line": self.mask_error_line(failure.text)[:MAX_LINE_LENGTH] if message.failure else None,
             "failure_detail": failure.structure(),
             "failed_at": failed_at and failed_at.isoformat(),
             "attempts": min(max(message.attempts, 0), _MAX_INTEGER),

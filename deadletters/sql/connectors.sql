@@ -11,9 +11,26 @@ CREATE FUNCTION deadletters_merge_warnings(p_old jsonb, p_new jsonb) RETURNS jso
              GROUP BY 1 ORDER BY 2 LIMIT 20) w
 $$;
 
+-- Returns the imported letters, of any source, whose messages have one of these ids or had it before an edit.
+--
+-- The lookups are written as in deadletters_find_letters, and for the same reason.
+CREATE FUNCTION deadletters_find_imported(p_source_ids uuid[]) RETURNS TABLE (dead_letter_id uuid)
+LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
+BEGIN
+    RETURN QUERY
+    SELECT l.dead_letter_id FROM unnest(p_source_ids) AS s(id)
+     CROSS JOIN LATERAL (
+           (SELECT l.dead_letter_id, l.origin FROM wh_dead_letters l WHERE l.source_id >= s.id AND l.source_id <= s.id
+             ORDER BY l.source_id, l.source_table LIMIT 100)
+           UNION ALL
+           (SELECT l.dead_letter_id, l.origin FROM wh_dead_letters l WHERE l.original_id >= s.id AND l.original_id <= s.id
+             ORDER BY l.original_id LIMIT 100)) l
+     WHERE l.origin IS NOT NULL;
+END $$;
+
 -- Creates and reopens the letters of imported messages.
 --
--- A reopened letter keeps its body. If it was matched by a token, it also keeps its original headers and destination.
+-- A reopened letter keeps its body. With keeps_message, it also keeps its original headers and destination.
 -- It keeps its warnings, because most of them stay true, and adds those of the new failure.
 --
 -- p_messages: array of objects, at most one per letter, built by connectors/storage.py. token_id and token_cycle are set
@@ -42,12 +59,13 @@ BEGIN
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
-               message_type text, destination text, stream_id uuid, event_data text, metadata jsonb, origin jsonb,
+               keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
+               event_data text, metadata jsonb, origin jsonb,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
                generation text, fingerprint text, fingerprint_version smallint), unnest(p_bodies)) AS m(
-               dead_letter_id, source_id, import_key, is_new, token_cycle, message_type, destination, stream_id,
-               event_data, metadata, origin, failure_reason, error_text, failure_detail, failed_at, attempts,
-               generation, fingerprint, fingerprint_version, body)
+               dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, error_line, message_type,
+               destination, stream_id, event_data, metadata, origin, failure_reason, error_text, failure_detail,
+               failed_at, attempts, generation, fingerprint, fingerprint_version, body)
     ), created AS (
         INSERT INTO wh_dead_letters (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
@@ -56,7 +74,7 @@ BEGIN
                error_fingerprint, error_fingerprint_version, next_recovery_at)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
                jsonb_build_object('event_data', m.event_data::jsonb), m.metadata, m.body, octet_length(m.body),
-               m.origin || m.stamp, m.failure_reason, m.error_text, deadletters_error_line(m.error_text),
+               m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
                m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
                m.fingerprint, m.fingerprint_version, policy.due_at
           FROM messages m
@@ -66,13 +84,15 @@ BEGIN
          WHERE m.is_new
     ), reopened AS (
         UPDATE wh_dead_letters l
-           SET metadata = CASE WHEN m.token_cycle IS NULL THEN m.metadata ELSE l.metadata END,
-               origin = CASE WHEN m.token_cycle IS NULL THEN m.origin ELSE l.origin END || m.stamp
-                        || deadletters_merge_warnings(l.origin, m.origin),
-               destination = CASE WHEN m.token_cycle IS NULL THEN coalesce(m.destination, l.destination)
+           SET metadata = CASE WHEN NOT m.keeps_message THEN m.metadata ELSE l.metadata END,
+               origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
+                        || deadletters_merge_warnings(l.origin, m.origin)
+                        || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
+                                ELSE '{}' END,
+               destination = CASE WHEN NOT m.keeps_message THEN coalesce(m.destination, l.destination)
                                   ELSE l.destination END,
                failure_reason = m.failure_reason, error_text = m.error_text,
-               error_line = deadletters_error_line(m.error_text), failure_detail = m.failure_detail,
+               error_line = m.error_line, failure_detail = m.failure_detail,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
                -- RabbitMQ repeats the time of the first failure.
                dead_lettered_at = CASE WHEN m.dead_lettered_at > greatest(l.dead_lettered_at, l.last_recovery_at)
@@ -93,6 +113,67 @@ BEGIN
             UNION ALL
             SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
+END $$;
+
+-- Records the second report of failures that are already stored. See connectors/sightings.py. The status of a letter
+-- changes only if its policy says so. A worker's report replaces the error, because a broker knows no traceback.
+--
+-- p_reports: as for deadletters_import, with is_from_worker and the number of the occurrence.
+-- Locks: occurrences, subjects, then items. The caller has locked the letters.
+CREATE FUNCTION deadletters_pair_sightings(p_reports jsonb, p_now timestamptz DEFAULT clock_timestamp())
+RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    v_ids uuid[] := ARRAY(SELECT r.dead_letter_id FROM jsonb_to_recordset(p_reports) AS r(dead_letter_id uuid));
+    v_errors jsonb := jsonb_path_query_array(p_reports, '$[*] ? (@.is_from_worker == true)');
+    v_subjects jsonb;
+BEGIN
+    UPDATE wh_dead_letters l
+       SET origin = l.origin || jsonb_build_object('sightings', r.origin -> 'sightings')
+                    || deadletters_merge_warnings(l.origin, r.origin),
+           -- Whoever is about to recover the letter must see a new warning first.
+           row_version = l.row_version + (NOT l.origin @> deadletters_merge_warnings('{}', r.origin))::integer
+      FROM jsonb_to_recordset(p_reports) AS r(dead_letter_id uuid, origin jsonb)
+     WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id;
+
+    WITH errors AS MATERIALIZED (
+        SELECT * FROM jsonb_to_recordset(v_errors) AS r(
+               dead_letter_id uuid, number integer, failure_reason integer, error_text text, error_line text,
+               failure_detail jsonb, attempts integer, generation text, fingerprint text, fingerprint_version smallint)
+    ), occurrences AS (
+        UPDATE deadletters_occurrences o
+           SET failure_reason = r.failure_reason, error_text = r.error_text, failure_detail = r.failure_detail,
+               attempts = r.attempts, generation = r.generation, error_fingerprint = r.fingerprint,
+               error_fingerprint_version = r.fingerprint_version
+          FROM errors r
+         WHERE o.dead_letter_id = ANY (v_ids) AND o.dead_letter_id = r.dead_letter_id AND o.number = r.number
+    ), letters AS (
+        UPDATE wh_dead_letters l
+           SET failure_reason = r.failure_reason, error_text = r.error_text, error_line = r.error_line,
+               failure_detail = r.failure_detail, attempts_when_dlq = r.attempts, generation = r.generation,
+               error_fingerprint = r.fingerprint, error_fingerprint_version = r.fingerprint_version
+          FROM errors r
+         WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id AND l.occurrence_count = r.number
+        RETURNING l.dead_letter_id, false AS is_new, l.failure_detail
+    )
+    SELECT jsonb_agg(l) INTO v_subjects FROM letters l;
+    IF v_subjects IS NOT NULL THEN
+        PERFORM deadletters_write_subjects(v_subjects);
+    END IF;
+    PERFORM deadletters_apply_policies(v_ids, p_now);
+
+    -- The recovery before that failure was judged by the broker's error.
+    WITH judged AS (
+        UPDATE deadletters_occurrences b
+           SET outcome = CASE WHEN deadletters_failed_again(b, 'imported', r.error_text, r.fingerprint, r.fingerprint_version)
+                              THEN 'failed_again' ELSE 'failed_differently' END
+          FROM jsonb_to_recordset(v_errors) AS r(
+               dead_letter_id uuid, number integer, error_text text, fingerprint text, fingerprint_version smallint)
+         WHERE b.dead_letter_id = ANY (v_ids) AND b.dead_letter_id = r.dead_letter_id AND b.number = r.number - 1
+           AND b.outcome IN ('failed_again', 'failed_differently')
+        RETURNING b.recovery_item_id, b.outcome
+    )
+    UPDATE deadletters_recovery_items i SET state = j.outcome
+      FROM judged j WHERE i.item_id = j.recovery_item_id AND i.state IN ('failed_again', 'failed_differently');
 END $$;
 
 -- Inserts an outbox message that redelivers each imported letter through its connector. The body stays in the letter.

@@ -36,7 +36,7 @@ BEGIN
                    <> (o.error_fingerprint, o.error_fingerprint_version) AS refingerprinted,
                o.error_fingerprint AS old_fingerprint, o.error_fingerprint_version AS old_version,
                o.source_table AS old_source, o.recovery_status AS old_status,
-               o.operator_disposition AS old_disposition,
+               o.operator_disposition AS old_disposition, o.generation AS old_generation,
                w.error_fingerprint, w.error_fingerprint_version, w.source_table, w.recovery_status,
                w.operator_disposition
           FROM old_rows o JOIN new_rows w ON w.dead_letter_id = o.dead_letter_id
@@ -61,7 +61,7 @@ BEGIN
           FROM changed c WHERE c.failed_again OR c.refingerprinted
         UNION ALL
         SELECT c.old_fingerprint, c.old_version, c.old_source, c.old_status, c.old_disposition, 0, -1,
-               date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.generation, 200), NULL
+               date_trunc('minute', c.dead_lettered_at, 'UTC'), left(c.old_generation, 200), NULL
           FROM changed c WHERE c.refingerprinted
     ), insert_group_deltas AS (
         INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,

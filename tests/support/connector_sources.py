@@ -44,6 +44,16 @@ class Source(Protocol):
     def fail_redelivered(self) -> None:
         """Make the messages in the work queue fail again."""
 
+    def remove_work_queue(self) -> None:
+        """Make the system refuse redeliveries, if it can."""
+
+    def add_failed_task(self, argument: Any, **options: Any) -> None:
+        """Send a Celery task and make it fail, if the system can be Celery's broker."""
+
+
+def _send_task(connection: Connection, queue: Queue, argument: Any, **options: Any) -> None:
+    current_app.send_task("shop.charge", [argument], queue=queue, connection=connection, ignore_result=True, **options)
+
 
 class RabbitMQSource:
     """A work queue with a dead-letter queue, and a sibling queue on the same fanout exchange."""
@@ -81,6 +91,14 @@ class RabbitMQSource:
         bodies = [b"\xff\x00%d" % n if n % 2 else b'{"z": %d,  "a": 1.50}' % n for n in range(count)]
         self.reject([Message(body, message_id=str(uuid4())) for body in bodies])
         return bodies
+
+    def add_failed_task(self, argument: Any, **options: Any) -> None:
+        _send_task(self.connection, Queue(self.queue, no_declare=True), argument, **options)
+        eventually(lambda: self.count(self.queue), "the task is queued")
+        self.fail_redelivered()
+
+    def remove_work_queue(self) -> None:
+        self.channel.queue_delete(self.queue)
 
     def reject(self, messages: Sequence[Message]) -> None:
         """Publish messages to the work queue and reject them."""
@@ -156,6 +174,16 @@ class SQSSource:
             self.client.send_message(QueueUrl=self.url, MessageBody=body, **ordering, **request)
             self.fail_redelivered()  # One at a time, because moto reorders FIFO messages that it moves together.
         return [body.encode() for body in bodies]
+
+    def add_failed_task(self, argument: Any, **options: Any) -> None:
+        url = self.client.meta.endpoint_url.replace("http://", "sqs://test:test@")
+        transport_options = {"predefined_queues": {"orders": {"url": self.url}}, "region": "eu-west-1"}
+        with Connection(url, transport_options=transport_options) as connection:
+            _send_task(connection, Queue("orders"), argument, **options)
+        self.fail_redelivered()
+
+    def remove_work_queue(self) -> None:
+        self.client.delete_queue(QueueUrl=self.url)
 
     def fail_redelivered(self) -> None:
         def receive_without_deleting() -> bool:
@@ -238,6 +266,9 @@ class WhizbangSource:
         for row in self.connection.execute("DELETE FROM work_rows RETURNING *").fetchall():
             self.insert(source_table=row["source_table"], source_id=row["id"], envelope=Jsonb(row["envelope"]))
 
+    def remove_work_queue(self) -> None:
+        self.connection.execute("DROP TABLE work_rows")
+
     def count_unacknowledged(self) -> int:
         return 0  # The connector keeps its position in our database.
 
@@ -265,6 +296,10 @@ class CelerySource:
         for number in range(count):
             current_app.send_task("shop.charge", [number], {"z": 1.5, "a": "é"}, queue=self.queue.name)
         return self.fail_redelivered()
+
+    def add_failed_task(self, argument: Any, **options: Any) -> None:
+        _send_task(self.connection, Queue(self.queue.name), argument, **options)
+        self.fail_redelivered()
 
     def fail_redelivered(self) -> list[bytes]:
         messages = self.consume()

@@ -1,13 +1,15 @@
 """Storing imported messages, and matching later failures to their letters."""
 
-from datetime import UTC, datetime, timedelta
+import json
+from datetime import UTC, date, datetime, timedelta
 from uuid import uuid4
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connection
 from django.utils import timezone
 
-from deadletters.connectors import Batch, ConnectorError
+from deadletters.connectors import Batch, ConnectorError, salvage
 from deadletters.connectors.importer import ImportRunning, get_cursor, run_import, store_batch
 from deadletters.connectors.storage import SUCCESS_WARNING, store_messages
 from deadletters.groups.refingerprint import update_groups
@@ -146,6 +148,45 @@ def test_hostile_content_is_stored(memory):
 
     assert bytes(letter.envelope_raw) == b"[" * 10_000
     assert letter.unrecoverable_reason
+
+
+@pytest.mark.parametrize(
+    "fields", [{"type": b"\xff"}, {"reason": 2**40}, {"failed_at": "now"}, {"attempts": None}, {"body": b"x" * 3_000}]
+)
+def test_message_that_cannot_be_stored_is_kept_and_does_not_block_the_others(memory, monkeypatch, fields):
+    monkeypatch.setattr(salvage, "MAX_BYTES", 2_000)
+    monkeypatch.setattr(salvage, "PART_BYTES", 1_000)
+    message = build_message(identity="a", headers={"tenant": "acme"}, **fields)
+
+    for _ in range(2):
+        store_batch(memory, Batch(messages=[build_message(identity="b"), message, build_message(identity="c")]))
+
+    assert DeadLetter.objects.exclude(destination=None).count() == 2
+    parts = DeadLetter.objects.filter(destination=None).order_by("pk").values_list("envelope_raw", flat=True)
+    line, _, body = b"".join(parts).partition(b"\n")
+    assert (json.loads(line)["headers"], body) == (message.headers, message.body)
+
+
+def test_database_error_that_the_message_did_not_cause_leaves_it_in_the_source(memory):
+    memory.failed.append(build_message())
+    with connection.cursor() as cursor:
+        cursor.execute("ALTER TABLE wh_dead_letters ADD CHECK (destination IS NULL)")
+
+    with pytest.raises(ConnectorError):
+        run_import(memory)
+
+    assert (len(memory.failed), DeadLetter.objects.count()) == (1, 0)
+
+
+def test_odd_headers_return_exactly_or_the_letter_has_a_warning(memory, operator, client):
+    headers = {"deep": json.loads("[" * 100 + "]" * 100), "id": uuid4(), "day": date(2020, 1, 2), "big": 10**5_000}
+
+    letter = recover_and_drain(memory.add(headers=headers), operator)
+
+    assert (memory.redelivered[0].headers, letter.origin.get("warnings")) == (headers, None)
+    client.force_login(operator)
+    assert client.get(letter.get_absolute_url()).status_code == 200
+    assert memory.add(headers={"deeper": json.loads("[" * 500 + "]" * 500)}).origin["warnings"]
 
 
 def test_failure_time_comes_from_the_source_but_is_never_in_the_future(memory):

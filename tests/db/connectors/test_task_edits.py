@@ -14,7 +14,7 @@ from deadletters.recovery import patching
 from queues.core.redaction import MASK
 from tests.support.runs import start_run
 
-HEADERS = {"task": "shop.charge", "id": "1"}
+HEADERS = {"task": "test.N", "id": "1"}
 REFUND = {"task": "shop.refund", "args": [], "kwargs": {}, "options": {}}
 CANVAS = {"callbacks": [{**REFUND, "task": "shop.mail", "kwargs": {"password": "x"}}], "errbacks": None, "chain": None}
 TASK = [[1], {"coupon": "a"}, CANVAS]

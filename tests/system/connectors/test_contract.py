@@ -3,15 +3,24 @@
 To add a connector, implement `tests.support.connector_sources.Source`, add a fixture, and list it in `SOURCES`.
 """
 
+import json
+import os
+
 import pytest
+from django.core.exceptions import ValidationError
+from django.db import OperationalError, connection
 from django.db.models.functions import Now
 
+from deadletters.connectors import ConnectorError
+from deadletters.connectors.importer import run_import
+from deadletters.connectors.registry import get_connector
+from deadletters.letters import services
 from deadletters.models import ConnectorState, DeadLetter, Occurrence, RecoveryStatus
 from queues.models import OutboxMessage
 from queues.testing import drain
 from tests.support import shell
 from tests.support.connector_process import IMPORT_STEPS, REDELIVERY_STEPS, run_until_killed
-from tests.support.connectors import import_from_source, recover_all
+from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.workers import database_url, eventually, expire_leases
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -27,6 +36,8 @@ VARIANTS = [
     pytest.param("sqs_fifo", marks=pytest.mark.slow),
 ]
 """Other queue types of the same connectors. They skip the tests in which the type makes no difference."""
+BROKERS = ["celery", *SOURCES[2:]]
+"""The sources that can hold Celery tasks."""
 
 
 @pytest.fixture
@@ -88,6 +99,69 @@ def test_misconfigured_source_gives_a_clear_error_and_loses_nothing(source, conn
     connect(source)
     assert shell.run("import", "source").code == 0
     assert get_bodies() == bodies
+
+
+@pytest.mark.parametrize("source", SOURCES, indirect=True)
+def test_failed_and_overlapping_imports_neither_lose_nor_repeat_a_failure(source):
+    bodies = sorted(source.add_failures(2))
+
+    def fail_to_store(execute, sql, *args):
+        if "deadletters_import(" in sql:
+            raise OperationalError("The database has gone away.")
+        return execute(sql, *args)
+
+    with connection.execute_wrapper(fail_to_store), pytest.raises(ConnectorError):
+        import_from_source()
+    assert ConnectorState.objects.get().is_failing
+
+    def import_twice():
+        run_import(get_connector("source"), on_progress=lambda _: shell.run("import", "source"))
+        return DeadLetter.objects.count() >= 2 and not source.count_unacknowledged()
+
+    eventually(import_twice, "the import completes")
+    assert (get_bodies(), Occurrence.objects.count()) == (bodies, 2)
+
+
+@pytest.mark.parametrize("source", SOURCES[1:], indirect=True)
+def test_refused_redelivery_reopens_the_letter_with_the_reason(source, lea):
+    source.add_failures(1)
+    (letter,) = import_from_source()
+    source.remove_work_queue()
+
+    recover_and_drain(letter, lea)
+
+    assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 2)
+    assert getattr(source, "queue", "work_rows") in letter.error_text
+
+
+@pytest.mark.parametrize("source", BROKERS, indirect=True)
+def test_task_is_never_unpickled_and_only_its_json_arguments_can_be_edited(source, lea, client, tmp_path):
+    class Trap:
+        def __reduce__(self):
+            return os.mkdir, (str(tmp_path / "unpickled"),)
+
+    source.add_failed_task(Trap(), serializer="pickle")
+    source.add_failed_task(1)
+    pickled, plain = sorted(import_from_source(), key=lambda letter: bytes(letter.envelope_raw), reverse=True)
+
+    def edit(letter, body):
+        change = {"text": json.dumps(body), "reason": "typo", "row_version": letter.row_version}
+        return services.edit_payload(user=lea, dead_letter_id=letter.pk, **change)
+
+    for letter, canvas in ((pickled, {}), (plain, {"errbacks": [{"task": "shop.refund"}]})):
+        with pytest.raises(ValidationError):
+            edit(letter, [[2], {}, canvas])
+    edit(plain, [[2], {}, {}])
+    client.force_login(lea)
+    assert client.get(pickled.get_absolute_url()).status_code == 200
+    recover_all(lea)
+    drain("wh_outbox")
+    source.fail_redelivered()
+
+    assert [(letter.message_type, letter.occurrence_count) for letter in import_from_source()] == [
+        ("shop.charge", 2)
+    ] * 2
+    assert not (tmp_path / "unpickled").exists()
 
 
 @pytest.mark.slow

@@ -65,17 +65,6 @@ def test_source_queue_is_not_guessed_if_several_share_the_dead_letter_queue(sqs)
 
 
 @pytest.mark.slow
-def test_redelivery_to_a_deleted_queue_reopens_the_letter(sqs, lea):
-    sqs.add_failures(1)
-    (letter,) = import_from_source()
-    sqs.client.delete_queue(QueueUrl=sqs.url)
-
-    recover_and_drain(letter, lea)
-
-    assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 2)
-
-
-@pytest.mark.slow
 def test_doubts_about_the_destination_or_the_way_back_are_warnings(sqs, connect):
     sqs.client.set_queue_attributes(QueueUrl=sqs.url, Attributes={"MaximumMessageSize": "1024"})
     sqs.add_failures(1)

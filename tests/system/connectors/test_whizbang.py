@@ -84,15 +84,6 @@ def test_held_letter_is_recovered_only_if_the_option_allows_it(whizbang, connect
     assert len(whizbang.take_redelivered()) == release_held
 
 
-def test_refused_recovery_reopens_the_letter_with_the_reason(whizbang, lea):
-    whizbang.insert()
-    whizbang.connection.execute("ALTER TABLE work_rows ADD CONSTRAINT closed CHECK (false)")
-
-    letter = recover_and_drain(import_from_source()[0], lea)
-
-    assert (letter.recovery_status, '"closed"' in letter.error_text) == (RecoveryStatus.PENDING, True)
-
-
 def test_letter_that_whizbang_has_deleted_is_not_reported_as_redelivered(whizbang, lea):
     whizbang.insert()
     import_from_source()

@@ -1,0 +1,63 @@
+"""Keep a message that cannot be stored as it is, so that it does not block its source."""
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import fields
+
+import structlog
+from django.db import DataError, Error
+
+from deadletters.connectors import typed_json
+from deadletters.connectors.base import Connector, ImportedMessage
+from deadletters.connectors.storage import StoredMessage, store_messages
+from queues.core.failures.failure import Failure
+from queues.core.outcomes import FailureReason
+from queues.core.redaction import mask_and_truncate
+
+log = structlog.get_logger(__name__)
+
+MAX_BYTES = 256 * 1024 * 1024
+"""The most body bytes in one statement. They double on the wire, and PostgreSQL disconnects above 1 GB."""
+PART_BYTES = 32 * 1024 * 1024
+
+_LIMIT_SQLSTATES = ("54", "XX000")  # "Program limit exceeded", and the failure to allocate more than 1 GB.
+
+
+def store_or_salvage(connector: Connector, messages: Sequence[ImportedMessage]) -> list[StoredMessage]:
+    """Store messages as `store_messages` does. One that is rejected becomes unrecoverable letters with all its data."""
+    try:
+        if sum(len(message.body) for message in messages) <= MAX_BYTES:
+            return store_messages(connector, messages)
+        problem = f"Its body has more than {MAX_BYTES:,} bytes."
+    except (Error, ValueError, TypeError, AttributeError, OverflowError, RecursionError) as error:
+        sqlstate = getattr(error.__cause__, "sqlstate", None) or ""
+        if isinstance(error, Error) and not (isinstance(error, DataError) or sqlstate.startswith(_LIMIT_SQLSTATES)):
+            raise  # The message is not the cause, so it stays in its source.
+        problem = mask_and_truncate(f"{type(error).__name__}: {error}", 500)
+    if half := len(messages) // 2:
+        return store_or_salvage(connector, messages[:half]) + store_or_salvage(connector, messages[half:])
+    log.error("message_salvaged", connector=connector.name, error=problem)
+    return [stored for part in _split(messages[0], problem) for stored in store_messages(connector, [part])]
+
+
+def _split(message: ImportedMessage, problem: str) -> Iterator[ImportedMessage]:
+    """Yield messages whose bodies, joined, are a line of JSON with the message's other fields, and then its body."""
+    values = {field.name: getattr(message, field.name) for field in fields(message)}
+    body = values.pop("body")
+    values |= {"token": None, "variables": None, "failure": getattr(message.failure, "text", None)}
+    content = json.dumps(typed_json.encode(values)).encode() + b"\n"
+    content += body if isinstance(body, bytes) else ascii(body).encode()
+    starts = range(0, len(content), PART_BYTES)
+    for number, start in enumerate(starts, 1):
+        yield ImportedMessage(
+            body=content[start : start + PART_BYTES],
+            type="unknown",
+            destination=None,
+            identity=f"{message.identity!a} part {number}" if message.identity else None,
+            failure=Failure(message="The message could not be stored as it was.", trace=problem),
+            reason=FailureReason.SERIALIZATION_ERROR,
+            unrecoverable_reason=(
+                f"The payload is part {number} of {len(starts)} of a copy of the message: a line of JSON with its "
+                "headers and other fields, followed by its body."
+            ),
+        )

@@ -1,0 +1,155 @@
+"""A Celery task that a worker and a broker both report has one letter."""
+
+import json
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import replace
+from threading import Barrier
+from uuid import uuid4
+
+import pytest
+from django.db import connections
+from django.utils import timezone
+
+from deadletters.connectors import Batch
+from deadletters.connectors.celery.messages import restart_task
+from deadletters.connectors.importer import store_batch
+from deadletters.connectors.registry import get_connectors
+from deadletters.connectors.storage import SUCCESS_WARNING, store_messages
+from deadletters.groups.refingerprint import update_groups
+from deadletters.letters.services import edit
+from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
+from queues import Failure, Subject
+from tests.support.connectors import build_message, recover_and_drain
+
+pytestmark = pytest.mark.django_db
+
+ERROR = Failure(message="ValueError: no such order", subjects=(Subject("order", "42"),))
+ORDERS = pytest.mark.parametrize("order", [("worker", "queue"), ("queue", "worker")])
+
+
+@pytest.fixture(autouse=True)
+def connectors(settings):
+    config = {"BACKEND": "tests.support.connectors.MemoryConnector"}
+    settings.DEADLETTERS = {"CONNECTORS": {"worker": config, "queue": config}}
+    get_connectors()["worker"].runs_in_consumers = True
+    return get_connectors()
+
+
+def build_report(side, task_id="1", args=1, token=None, **fields):
+    headers, body = {"task": "shop.charge", "id": task_id}, json.dumps([[args], {}, {}]).encode()
+    headers = restart_task(headers) if token else headers
+    if side == "worker":
+        own = {"type": "shop.charge", "identity": task_id, "failure": ERROR, "warnings": ["Errbacks ran."]}
+    else:
+        own = {"failure": Failure(message="Rejected"), "warnings": ["No way back."]}
+        headers, body = {**headers, "compression": "application/x-gzip"}, zlib.compress(body)
+    return build_message(body=body, headers=headers, token=token, failure_id=str(uuid4()), **own | fields)
+
+
+def report(side, **fields):
+    message = build_report(side, **fields)
+    store_messages(get_connectors()[side], [message])
+    return message
+
+
+@ORDERS
+def test_both_reports_give_one_letter_with_the_workers_error(connectors, order):
+    messages = {side: report(side) for side in order}
+    for side, message in messages.items():
+        store_messages(connectors[side], [message])
+    update_groups()
+
+    letter = DeadLetter.objects.get()
+    assert (letter.source_table, letter.message_type, letter.error_line) == (order[0], "shop.charge", ERROR.message)
+    assert (letter.occurrences.get().error_text, letter.subjects.get().id) == (ERROR.text, "42")
+    assert bytes(letter.envelope_raw) == messages[order[0]].body
+    assert set(letter.origin["warnings"]) == {"Errbacks ran.", *messages[order[0]].warnings}
+    assert FailureGroup.objects.get(open_letters=1).title == "ValueError"
+
+
+@ORDERS
+@pytest.mark.parametrize("owner", ["worker", "queue"])
+def test_failed_recovery_is_one_more_occurrence(connectors, lead, owner, order):
+    for side in sorted(order, key=lambda side: side != owner):
+        report(side)
+    letter = recover_and_drain(DeadLetter.objects.get(), lead)
+
+    for side in order:
+        report(side, token=connectors[owner].redelivered[0].token)
+
+    reopened = DeadLetter.objects.get()
+    assert (reopened.recovery_status, reopened.error_text) == (RecoveryStatus.PENDING, ERROR.text)
+    assert reopened.metadata == letter.metadata
+    assert list(letter.occurrences.order_by("number").values_list("outcome", flat=True)) == ["failed_again", None]
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_late_report_does_not_reopen_a_letter_that_was_recovered_meanwhile(connectors, lead, is_edited):
+    late = build_report("queue", failed_at=timezone.now())
+    report("worker")
+    letter = DeadLetter.objects.get()
+    if is_edited:
+        edit.edit_payload(user=lead, dead_letter_id=letter.pk, text="[[2], {}, {}]", reason="x", row_version=1)
+    recover_and_drain(letter, lead)
+
+    store_messages(connectors["queue"], [late, late])
+
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.REDELIVERED
+
+
+def test_task_that_was_sent_again_is_not_taken_for_a_late_report(lead):
+    report("worker")
+    letter = recover_and_drain(DeadLetter.objects.get(), lead)
+
+    report("queue", failed_at=timezone.now())
+
+    reopened = DeadLetter.objects.get()
+    assert (reopened.recovery_status, reopened.metadata) == (RecoveryStatus.PENDING, letter.metadata)
+
+
+@ORDERS
+@pytest.mark.parametrize("difference", [{"task_id": "2"}, {"args": 2}, {"destination": "billing"}])
+def test_different_tasks_are_never_merged(order, difference):
+    report(order[0])
+    report(order[1], **difference)
+    assert DeadLetter.objects.count() == 2
+
+    report(order[1])
+    report(order[0], **difference)
+    assert list(DeadLetter.objects.values_list("error_text", "occurrence_count")) == [(ERROR.text, 1)] * 2
+
+
+def test_protocol_1_task_in_a_queue_with_another_name_is_paired(connectors):
+    body = json.dumps({"task": "shop.charge", "id": "1", "args": [], "kwargs": {}}).encode()
+    fields = {"body": body, "headers": {}, "properties": {"content_type": "application/json"}}
+
+    store_messages(connectors["queue"], [build_message(destination="prod-orders", consumer_queue="orders", **fields)])
+    store_messages(connectors["worker"], [replace(build_report("worker"), **fields)])
+
+    assert DeadLetter.objects.get().destination == "prod-orders"
+
+
+def test_success_in_a_worker_warns_on_the_brokers_letter(connectors):
+    report("queue")
+
+    store_batch(connectors["worker"], Batch(successes=["1"]))
+
+    assert SUCCESS_WARNING in DeadLetter.objects.get().origin["warnings"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_concurrent_reports_give_one_letter(connectors):
+    barrier = Barrier(2, timeout=60)
+
+    def store(side):
+        with closing(connections["default"]):
+            for number in range(10):
+                barrier.wait()
+                report(side, task_id=str(number))
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(store, connectors))
+
+    assert list(DeadLetter.objects.values_list("error_text", "occurrence_count")) == [(ERROR.text, 1)] * 10
