@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 from amqp.exceptions import ChannelError, MessageNacked
 from celery import current_app
 from kombu.connection import Connection
-from kombu.entity import PERSISTENT_DELIVERY_MODE
+from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange
 from redis.exceptions import BusyLoadingError, OutOfMemoryError, ReadOnlyError
 
 from queues.conf import conf
@@ -71,7 +71,7 @@ class KombuTransport:
             publisher.send(
                 cloudevents.get_body(message),
                 # The default exchange routes to exactly one queue, so a rejection means that no copy was stored.
-                exchange="",
+                exchange=Exchange(""),
                 routing_key=queue,
                 headers=cloudevents.build_headers(message),
                 properties=properties,
@@ -110,7 +110,7 @@ class Publisher:
         self,
         body: bytes,
         *,
-        exchange: str,
+        exchange: Exchange,
         routing_key: str,
         headers: dict[str, Any],
         properties: Mapping[str, Any],
@@ -124,13 +124,15 @@ class Publisher:
             _check_amqp_limits(routing_key, headers)
         if not self._prepare(routing_key) and must_be_declared:
             raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
+        if exchange.name and not self._is_amqp:  # The client routes the message, so it must know the type.
+            self._channel.exchange_declare(exchange.name, exchange.type)
         self._was_returned = False
         others = dict(properties)
         named = [others.pop(name, None) for name in ("priority", "content_type", "content_encoding")]
         try:
             self._channel.basic_publish(
                 self._channel.prepare_message(body, *named, headers, others),
-                exchange=exchange,
+                exchange=exchange.name,
                 routing_key=routing_key,
                 mandatory=True,
                 timeout=conf().transport_timeout_seconds,  # Also limits the wait for the confirmation.

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from amqp.exceptions import ChannelError
 from celery import Celery, current_app
-from kombu import Queue
+from kombu import Exchange, Queue
 from kombu.compression import compress
 from kombu.entity import PERSISTENT_DELIVERY_MODE
 from kombu.message import Message
@@ -35,6 +35,7 @@ from deadletters.connectors.celery.messages import (
     Recovery,
     find_queue,
     get_routing,
+    list_bindings,
     restart_task,
 )
 from deadletters.connectors.celery.spool import Spool
@@ -239,7 +240,14 @@ def _publish(message: Redelivery, publisher: Publisher) -> None:
     exchange, routing_key = properties.pop("exchange", ""), properties.pop("routing_key", message.destination)
     if not exchange and original.get("routing", {}).get("exchange"):
         headers[ROUTING_HEADER] = original["routing"]
-    publisher.send(body, exchange=exchange, routing_key=routing_key, headers=headers, properties=properties)
+    bindings = list_bindings(current_app.amqp.queues.values(), exchange) if exchange else []
+    publisher.send(
+        body,
+        exchange=bindings[0][1].exchange if bindings else Exchange(exchange),
+        routing_key=routing_key,
+        headers=headers,
+        properties=properties,
+    )
 
 
 def _get_task_id(message: Redelivery) -> str | None:

@@ -1,7 +1,7 @@
 """The headers and routing of Celery's task messages. See "Message Protocol" in Celery's documentation."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kombu import Queue
@@ -77,20 +77,27 @@ def find_queue(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> s
     """
     routing = get_routing(message)
     exchange, key = routing.get("exchange"), routing["routing_key"]
-    if exchange == "":
+    if url := message.delivery_info.get("sqs_queue"):
+        matches = [queue for queue in queues if url.endswith(f"/{message.channel.canonical_queue_name(queue.name)}")]
+    elif exchange == "":
         matches = [queue for queue in queues if queue.name == key]
     else:
-        bound = [
-            (queue, binding)
-            for queue in queues
-            for binding in (queue, *queue.bindings)
-            if binding.exchange is not None and exchange in (binding.exchange.name, None)
-        ]
+        bound = list_bindings(queues, exchange)
         if not is_amqp and any(binding.exchange.type == "fanout" for _, binding in bound):
             return None
         matches = [queue for queue, binding in bound if _matches(binding, key)] or [queue for queue, _ in bound]
     names = {str(queue.name) for queue in matches or queues}
     return names.pop() if len(names) == 1 else None
+
+
+def list_bindings(queues: Iterable[Queue], exchange: str | None) -> list[tuple[Queue, Any]]:
+    """Return each queue that is bound to an exchange, or to any if that is None, with its binding."""
+    return [
+        (queue, binding)
+        for queue in queues
+        for binding in (queue, *queue.bindings)
+        if binding.exchange is not None and exchange in (binding.exchange.name, None)
+    ]
 
 
 def _matches(binding: Any, key: str) -> bool:

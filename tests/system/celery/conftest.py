@@ -29,14 +29,17 @@ def deploy(request: Any, transactional_db: None, tmp_path: Path, settings: Any) 
             return request.getfixturevalue("sqs_url").replace("http://", "sqs://test:test@")
         return settings.CELERY_BROKER_URL
 
-    def start(setup: Setup, *, captures: bool = True, has_routes: bool = False) -> Deployment:
+    def start(setup: Setup, *, captures: bool = True, has_routes: bool = False, **changes: Any) -> Deployment:
+        """`changes` are further Django settings, or in lower case, options of the connector."""
         if not settings.CELERY_BROKER_URL.startswith("redis+socket://"):
             pytest.skip("These tests need the embedded Valkey")
         if setup.version == "oldest" and not (OLDEST_CELERY / "celery").exists():
             assert "CI" not in os.environ, "CI requires the oldest Celery"
             pytest.skip("The oldest Celery is not installed; run `make celery-oldest`")
         directory = tmp_path / ("captured" if captures else "uncaptured")
-        deployment = Deployment(setup, directory, get_broker_url(setup), captures=captures, has_routes=has_routes)
+        deployment = Deployment(
+            setup, directory, get_broker_url(setup), captures=captures, has_routes=has_routes, **changes
+        )
         return stack.enter_context(closing(deployment))
 
     with ExitStack() as stack:

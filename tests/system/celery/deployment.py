@@ -33,7 +33,9 @@ class Deployment:
         exits: The status of each exit of the worker that was not asked for.
     """
 
-    def __init__(self, setup: Setup, directory: Path, broker_url: str, *, captures: bool, has_routes: bool) -> None:
+    def __init__(
+        self, setup: Setup, directory: Path, broker_url: str, *, captures: bool, has_routes: bool, **changes: Any
+    ) -> None:
         self.setup, self.directory, self.name = setup, directory, f"shop{uuid4().hex[:8]}"
         directory.mkdir()
         self.ledger = Ledger(directory)
@@ -53,6 +55,7 @@ class Deployment:
             "captures": captures,
             "has_routes": has_routes,
             "broker_url": broker_url,
+            "changes": changes,
             "backend_url": backend_urls.get(setup.backend.removesuffix("_down")),
             "database": {key: connection.settings_dict[key] for key in ("ENGINE", "NAME", "USER", "PASSWORD", "PORT")}
             | {"HOST": connection.settings_dict["HOST"] or connection.settings_dict["OPTIONS"].get("host", "")},
@@ -111,18 +114,26 @@ class Deployment:
         """Take down the result backend. That of django-celery-results is also the database of the letters."""
         with ExitStack() as stack:
             if self.setup.backend == "django_down":
-                stack.enter_context(_stop_database())
+                stack.enter_context(stop_database())
             else:
                 self._backend_link.unlink()
                 stack.callback(self._backend_link.symlink_to, self._valkey_socket)
                 self.call("disconnect_backend_clients", str(self._valkey_socket))
             yield
 
-    def stop_worker(self) -> None:
-        """Shut down warmly, after which nothing more can reach the ledger or the letters."""
+    def signal_worker(self, number: int) -> None:
+        self._worker.send_signal(number)
+
+    def stop_worker(self, signal_number: int | None = signal.SIGTERM) -> None:
+        """Shut down, by default warmly, after which nothing more can reach the ledger or the letters."""
         self.is_stopped = True
-        self._worker.terminate()
+        if signal_number:
+            self.signal_worker(signal_number)
         self._worker.wait(TIMEOUT)
+
+    def restart_worker(self) -> None:
+        self.stop_worker()
+        self._worker, self.is_stopped = self._start_worker(), False
 
     def read_log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text(errors="replace")[-3_000:]
@@ -152,7 +163,7 @@ class Deployment:
 
 
 @contextmanager
-def _stop_database() -> Iterator[None]:
+def stop_database() -> Iterator[None]:
     """Refuse and end all connections to the test database, except the test's own."""
     name = connection.settings_dict["NAME"]
     connection.ensure_connection()

@@ -11,7 +11,7 @@ from typing import Any
 
 import django
 import redis
-from celery import Signature
+from celery import Signature, chord
 from django.apps import apps
 from django.db import connection
 
@@ -69,6 +69,24 @@ def send(names: list[str]) -> None:
     for name in names:
         if isinstance(signature := CASES[name].send(Sender(CASES[name])), Signature):
             signature.apply_async()
+
+
+def send_task(name: str, task_id: str, options: dict[str, Any]) -> None:
+    app.signature(name, task_id=task_id, **options).apply_async()
+
+
+def send_chord(prefix: str, is_chained: bool) -> None:
+    """Send a chord with one member that fails and one that waits. Each ID is the prefix and the task's part."""
+
+    def sign(name: str, part: str) -> Signature:
+        return app.signature(name, task_id=f"{prefix}{part}")
+
+    member = sign("fail", "member") | sign("succeed", "next") if is_chained else sign("fail", "member")
+    chord([member, sign("wait_for_release", "sibling")], sign("succeed", "body").on_error(sign("errback", "errback")))()
+
+
+def revoke(task_id: str) -> None:
+    assert app.control.revoke(task_id, reply=True, limit=1, timeout=60)
 
 
 def send_marker(task_id: str) -> None:

@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 from kombu import Exchange, Queue
+from kombu.common import Broadcast
 
 from tests.system.celery.setups import Setup
 
@@ -35,7 +36,8 @@ DEADLETTERS = {"CONNECTORS": {}}
 if PROJECT["captures"]:
     DEADLETTERS["CONNECTORS"]["celery"] = {
         "BACKEND": "deadletters.connectors.celery.CeleryConnector",
-        "OPTIONS": {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*"]},
+        "OPTIONS": {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*"]}
+        | {name: value for name, value in PROJECT["changes"].items() if name.islower()},
     }
 
 CELERY_BROKER_URL = PROJECT["broker_url"]
@@ -69,6 +71,9 @@ if PROJECT["has_routes"]:
         _build_queue("invoices", _DIRECT, "invoice"),
         _build_queue("orders", _TOPIC, "order.#"),
         _build_queue("refunds", _TOPIC, "refund.#"),
+        *([Broadcast(f"{NAME}-everyone")] if SETUP.broker == "valkey" else []),
     ]
 BYSTANDER_QUEUE = _build_queue("bystander", _TOPIC, "*.audited")
 """Belongs to another service, which must not receive a task again because this project recovers it."""
+
+globals().update({name: value for name, value in PROJECT["changes"].items() if name.isupper()})

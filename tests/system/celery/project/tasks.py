@@ -7,15 +7,16 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from celery import Task, signals
-from celery.exceptions import Ignore, Reject
+from celery.exceptions import Ignore, Reject, Retry
 from celery.worker.request import Request
 
 from tests.system.celery.project.app import app
 from tests.system.celery.project.recording import ledger, record, record_body
-from tests.system.celery.project.settings import DIRECTORY
+from tests.system.celery.project.settings import DIRECTORY, NAME
 
 
 class CardDeclined(Exception):
@@ -234,7 +235,45 @@ def terminate(self):
     hang_until_fixed()
 
 
+def wait_for_release(*args, fails=False):
+    while not (DIRECTORY / "released").exists():
+        time.sleep(0.05)
+    if fails:
+        fail_until_fixed()
+
+
+task(wait_for_release)
+task(wait_for_release, name="wait_for_release_late", acks_late=True)
+
+
 # Retries
+
+
+@task(bind=True)
+def retry_too_late(self):
+    if not is_fixed():
+        raise self.retry(countdown=0, expires=-1, expiration=None)
+
+
+@task
+def raise_retry():
+    """Like a task whose class drops a retry because it holds a lock."""
+    fail_until_fixed(Retry("Nothing was published"))
+
+
+@task(bind=True)
+def fail_after_retrying(self):
+    if not self.request.retries and not is_fixed():
+        with suppress(Retry):
+            self.retry(countdown=0.5)
+    fail_until_fixed()
+
+
+@task(bind=True)
+def retry_in_other_queue(self):
+    if not self.request.retries:
+        raise self.retry(countdown=0, queue=f"{NAME}-{'other' if is_first_run(self) else 'invoices'}")
+    fail_until_fixed()
 
 
 def retry(self, *args, **kwargs):
@@ -357,6 +396,13 @@ def replace_when_recovered(self, replacement):
     if not is_fixed():
         return self.replace(app.signature(replacement))
     return None
+
+
+@task(bind=True)
+def fail_then_always_replace(self, replacement):
+    if is_first_run(self):
+        raise ValueError("Not replaced yet")
+    return self.replace(app.signature(replacement))
 
 
 @task(bind=True)

@@ -1,0 +1,213 @@
+"""The five rules during shutdowns, outages and other events that a list of tasks cannot bring about.
+
+A number in a comment is that of a public bug report of Celery, unless it names another project.
+"""
+
+import signal
+from uuid import uuid4
+
+import pytest
+
+from deadletters.letters import services
+from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
+from tests.support.factories import create_user
+from tests.support.workers import eventually
+from tests.system.celery.deployment import stop_database
+from tests.system.celery.setups import Setup
+
+pytestmark = pytest.mark.slow
+
+
+class Project:
+    """Drives a deployment step by step."""
+
+    def __init__(self, deploy, setup, **changes):
+        self.deployment = deploy(setup, **changes)
+        self.user = create_user("lea", "Leads")
+        self.deployment.wait_until_ready()
+
+    def send(self, name, **options):
+        task_id = str(uuid4())
+        self.deployment.call("send_task", name, task_id, options)
+        return task_id
+
+    def count(self, event, task_id):
+        return sum((record["event"], record["id"]) == (event, task_id) for record in self.deployment.ledger.read())
+
+    def wait_for(self, event, task_id, times=1):
+        eventually(lambda: self.count(event, task_id) >= times, f"the ledger has {event} {times} times")
+
+    def wait_for_letter(self, task_id, **conditions):
+        return eventually(DeadLetter.objects.filter(origin__identity=task_id, **conditions).first, "there is a letter")
+
+    def recover(self, task_id):
+        """Recover a task's letter, and return the letter once it has an outcome."""
+        letter = self.wait_for_letter(task_id)
+        assert services.recover(dead_letter_id=letter.pk, user=self.user, acknowledge_warnings=True).is_sent
+        self.deployment.call("publish_recoveries")
+        letters = DeadLetter.objects.filter(pk=letter.pk).exclude(recovery_status=RecoveryStatus.RECOVERING)
+        return eventually(letters.first, "the recovery has an outcome")
+
+    def release(self):
+        (self.deployment.directory / "released").touch()
+
+
+@pytest.mark.parametrize(
+    "setup", [Setup("prefork"), Setup("prefork", version="oldest"), Setup("gevent", "classic")], ids=str
+)
+def test_cold_shutdown_makes_letters_of_the_tasks_that_the_broker_has_forgotten(deploy, setup):  # 9505
+    project = Project(deploy, setup)
+    early, late = project.send("wait_for_release"), project.send("wait_for_release_late")
+    project.wait_for("started", late)
+    project.wait_for("acknowledged", early)
+
+    project.deployment.stop_worker(signal.SIGQUIT)
+
+    letter = DeadLetter.objects.get()
+    assert (str(letter.source_id), len(letter.origin["warnings"])) == (early, 1)
+    assert project.count("acknowledged", late) == 0
+
+
+@pytest.mark.parametrize("setup", [Setup("prefork"), Setup("prefork", version="oldest"), Setup("threads")], ids=str)
+def test_warm_shutdown_records_the_true_outcome_of_running_tasks(deploy, setup):  # 3631
+    project = Project(deploy, setup)
+    succeeding, failing = project.send("wait_for_release"), project.send("wait_for_release", kwargs={"fails": True})
+    project.wait_for("started", succeeding)
+    project.wait_for("started", failing)
+
+    project.deployment.signal_worker(signal.SIGTERM)
+    eventually(lambda: "Warm shutdown" in project.deployment.read_log("worker"), "the shutdown begins")
+    project.release()
+    project.deployment.stop_worker(None)
+
+    letter = DeadLetter.objects.get()
+    assert (str(letter.source_id), letter.origin.get("warnings")) == (failing, None)
+    assert "CardDeclined" in letter.error_text
+
+
+def test_shutdown_waits_for_the_database_and_the_worker_does_not(deploy):
+    project = Project(deploy, Setup("prefork"))
+    eventually(ConnectorState.objects.exclude(warnings={}).exists, "the temporary spool is reported")
+
+    with stop_database():
+        failing = project.send("fail")
+        project.wait_for("task_failure", failing)
+        project.wait_for("finished", project.send("succeed"))
+        project.deployment.signal_worker(signal.SIGTERM)
+        eventually(lambda: "spool_delays_shutdown" in project.deployment.read_log("worker"), "the worker waits")
+    project.deployment.stop_worker(None)
+
+    assert str(DeadLetter.objects.get().source_id) == failing
+
+
+def test_shutdown_logs_how_many_records_it_leaves_behind(deploy):
+    project = Project(deploy, Setup("solo"), shutdown_seconds=0.1)
+
+    with stop_database():
+        for _ in range(2):
+            project.wait_for("task_failure", project.send("fail"))
+        project.deployment.stop_worker()
+
+    (line,) = [line for line in project.deployment.read_log("worker").splitlines() if "spool_not_imported" in line]
+    assert "records=2" in line
+
+
+def test_failures_and_receipts_arrive_without_a_spool_from_processes_that_run_one_task(deploy):
+    project = Project(deploy, Setup("prefork"), spool_dir=f"{__file__}/spool", CELERY_WORKER_MAX_TASKS_PER_CHILD=1)
+    task_id = project.send("fail")
+    project.wait_for_letter(task_id)
+    project.deployment.fix()
+
+    assert project.recover(task_id).recovery_status == RecoveryStatus.RECOVERED
+
+
+@pytest.mark.parametrize(
+    "setup", [Setup("prefork", backend="django"), Setup("threads", "valkey", "oldest", "redis")], ids=str
+)
+def test_chord_ends_once_if_a_member_is_recovered_while_its_sibling_runs(deploy, setup):
+    project = Project(deploy, setup, CELERY_WORKER_PREFETCH_MULTIPLIER=1)
+    prefixes = {"plain-": False, "chained-": True}
+    for prefix, is_chained in prefixes.items():
+        project.deployment.call("send_chord", prefix, is_chained)
+        assert project.wait_for_letter(f"{prefix}member").origin["warnings"]
+    project.deployment.fix()
+
+    for prefix in prefixes:
+        assert project.recover(f"{prefix}member").recovery_status == RecoveryStatus.RECOVERED
+    project.wait_for("task_postrun", "chained-next")
+
+    def count_endings(prefix):
+        return project.count("started", f"{prefix}body") + project.count("started", f"{prefix}errback")
+
+    project.wait_for("finished", project.send("succeed"))
+    assert list(map(count_endings, prefixes)) == [0, 0]
+    project.release()
+    eventually(lambda: all(map(count_endings, prefixes)), "each chord calls its callback or its error callback")
+    project.deployment.stop_worker()
+    assert list(map(count_endings, prefixes)) == [1, 1]
+
+
+def test_tasks_that_end_without_an_error_are_not_left_waiting(deploy):
+    project = Project(deploy, Setup("gevent"))
+    expired = project.send("retry_too_late")  # 3297
+    dropped = project.send("raise_retry")  # celery-singleton 20
+    revoked = project.send("fail")  # 9440
+    ignored = project.send("fail_then_ignore")  # 5179
+    assert "retry expired" in project.wait_for_letter(expired).error_text
+    assert project.wait_for_letter(dropped).origin["warnings"]
+    for task_id in (revoked, ignored):
+        project.wait_for_letter(task_id)
+    project.deployment.call("revoke", revoked)
+    project.deployment.fix()
+
+    assert [project.recover(task_id).recovery_status for task_id in (expired, dropped)] == [
+        RecoveryStatus.RECOVERED
+    ] * 2
+    for task_id, text in ((revoked, "was revoked"), (ignored, "raised Ignore")):
+        letter = project.recover(task_id)
+        assert (letter.recovery_status, text in letter.error_text) == (RecoveryStatus.PENDING, True)
+        assert letter.origin["warnings"]
+
+
+def test_the_workflow_that_replaces_a_recovered_task_decides_its_outcome(deploy):  # 7596
+    project = Project(deploy, Setup("prefork", backend="redis", instrumentation="sentry"))
+    fail, succeed = {"task": "fail"}, {"task": "succeed"}
+    replacements = [
+        {"task": "celery.chain", "subtask_type": "chain", "kwargs": {"tasks": [fail, succeed]}, "options": {}},
+        {"task": "celery.group", "subtask_type": "group", "kwargs": {"tasks": [succeed, fail]}, "options": {}},
+    ]
+    for signature in (fail, succeed, *replacements):
+        signature.update({"args": [], "kwargs": {}, "options": {}} | signature)
+    task_ids = [project.send("fail_then_always_replace", args=[replacement]) for replacement in replacements]
+
+    for task_id in task_ids:
+        letter = project.recover(task_id)
+        assert (letter.recovery_status, "CardDeclined" in letter.error_text) == (RecoveryStatus.PENDING, True)
+        assert "replaced itself" in str(letter.origin["warnings"])
+    project.deployment.fix()
+    assert [project.recover(task_id).recovery_status for task_id in task_ids] == [RecoveryStatus.RECOVERED] * 2
+    assert DeadLetter.objects.count() == 2
+
+
+def test_a_task_that_the_broker_delivers_again_warns_and_is_closed_by_its_success(deploy):  # 10462, 3430
+    project = Project(deploy, Setup("threads", "classic"))
+    first, recovered = project.send("broken_on_failure_late"), project.send("broken_on_failure_late")
+    assert "did not remove" in str(project.wait_for_letter(first).origin["warnings"])
+    assert project.recover(recovered).recovery_status == RecoveryStatus.PENDING
+    project.deployment.fix()
+
+    project.deployment.restart_worker()
+
+    project.wait_for_letter(recovered, recovery_status=RecoveryStatus.RECOVERED)
+    letters = DeadLetter.objects.filter(source_id=first)
+    eventually(lambda: len(letters.get().origin["warnings"]) == 2, "the success adds a warning")
+    assert letters.get().recovery_status == RecoveryStatus.PENDING
+
+
+def test_a_broadcast_on_redis_is_recovered_with_a_warning(deploy):  # 5764
+    project = Project(deploy, Setup("threads"), has_routes=True)
+    task_id = project.send("fail", queue=f"{project.deployment.name}-everyone")
+    assert "every queue" in str(project.wait_for_letter(task_id).origin["warnings"])
+    project.deployment.fix()
+
+    assert project.recover(task_id).recovery_status == RecoveryStatus.RECOVERED
