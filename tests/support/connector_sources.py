@@ -285,6 +285,7 @@ class CelerySource:
     """A queue on Celery's broker, and a spool. This class takes the worker's part; `test_celery.py` runs real ones."""
 
     def __init__(self, directory: Path) -> None:
+        self.app = current_app
         self.connection = current_app.connection_for_write()
         self.queue = Queue(f"orders-{uuid4().hex[:8]}", channel=self.connection.default_channel)
         options = {"spool_dir": str(directory / "spool")}
@@ -310,7 +311,7 @@ class CelerySource:
                 reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
                 task_name=message.headers["task"],
                 task_id=message.headers["id"],
-                app=current_app,
+                app=self.app,
                 queues=[self.queue],
             )
         return [message.body for message in messages]

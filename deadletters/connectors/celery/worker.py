@@ -93,6 +93,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     consumer: "CapturingConsumer"
     running: ClassVar[set["CapturingRequest"]] = set()
     outcome: Outcome | None = None
+    is_interrupted = False
     is_recorded = False
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
@@ -108,7 +109,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return Attempt(self.type, str(self.id), self.recovery)
 
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
-        if not self.is_recorded:
+        if self.outcome is None:
             self.running.add(self)
         super().on_accepted(*args, **kwargs)
 
@@ -180,25 +181,24 @@ class CapturingRequest(Request):  # type: ignore[misc]
         super().send_event(type, **fields)
 
     def interrupt(self) -> None:
-        """End a task that the worker abandons. The broker delivers it again only if it is unacknowledged."""
-        failure = Failure(message="The worker shut down while the task was running.")
-        lost = Outcome(states.FAILURE, failure, FailureReason.LEASE_EXPIRED, (UNKNOWN_OUTCOME_WARNING,))
-        self.end(lost if self.acknowledged else Outcome(states.RETRY))
-        self.record()
+        """End a task that the worker abandons. It is lost if Celery acknowledges it, which gevent's pool also does."""
+        self.is_interrupted = self.outcome is None
+        failure = Failure(message="The worker cancelled the task, because it shut down or lost its broker.")
+        self.end(Outcome(states.FAILURE, failure, FailureReason.LEASE_EXPIRED, (UNKNOWN_OUTCOME_WARNING,)))
 
     def end(self, outcome: Outcome) -> None:
         """Keep the first outcome. A failure is recorded later if Celery can still requeue the message."""
         self.outcome = self.outcome or outcome
+        self.running.discard(self)
         if self.acknowledged or self.outcome.state != states.FAILURE:
             self.record()
 
     def record(self, *, is_queued: bool = False) -> None:
         """Write the outcome, if there is one, to the spool. `is_queued` means that the broker keeps the message."""
         outcome, connector = self.outcome, self.consumer.connector
-        if outcome is None or self.is_recorded:
+        if outcome is None or self.is_recorded or (is_queued and self.is_interrupted):
             return
         self.is_recorded = True
-        self.running.discard(self)
         with _log_errors():
             if self.recovery and outcome.state in (states.IGNORED, states.REVOKED):
                 # The letter would otherwise wait for a receipt that never comes.

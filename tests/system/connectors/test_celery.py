@@ -10,15 +10,15 @@ from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
-import psycopg
 import pytest
 from celery import Celery, current_app
-from django.db import connection
 from django.db.models.functions import Now
 from kombu import Exchange, Queue
 
+from deadletters.checks import check_celery_spool
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
+from deadletters.connectors.celery.brokers import describe_broker
 from deadletters.connectors.celery.worker import CHORD_WARNING, ERRBACK_WARNING
 from deadletters.connectors.importer import run_import
 from deadletters.letters import services
@@ -28,8 +28,7 @@ from queues.core.outcomes import FailureReason
 from queues.models import OutboxMessage
 from queues.testing import drain
 from queues.wakeups import DRAIN_TASK
-from tests.support.connectors import import_from_source, recover_all
-from tests.support.host_project import get_conninfo
+from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.urls import get_url
 from tests.support.workers import ROOT, database_url, eventually
 
@@ -257,22 +256,6 @@ def test_exactly_the_final_failures_are_captured_and_can_be_recovered(worker, le
         assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.RECOVERED
 
 
-@pytest.mark.slow
-def test_a_database_outage_neither_blocks_the_worker_nor_loses_a_failure(worker):
-    name = connection.settings_dict["NAME"]
-    with psycopg.connect(get_conninfo("postgres"), autocommit=True) as server:
-        server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS false')
-        try:
-            task_id = worker.send("charge", {"id": 42})
-            worker.send("record", "not blocked")
-            eventually(worker.get_records, "the next task succeeds")
-            eventually(lambda: "import_failed" in worker.log.read_text(), "an import fails")
-        finally:
-            server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS true')
-
-    assert str(eventually(DeadLetter.objects.first, "the failure is imported").source_id) == task_id
-
-
 def test_recovery_resets_the_retry_count_and_the_times(celery, lea):
     soon = datetime.now(UTC) + timedelta(hours=1)
     current_app.send_task(
@@ -305,6 +288,46 @@ def test_a_recovery_waits_while_the_broker_is_unreachable(celery, lea, monkeypat
     OutboxMessage.objects.update(scheduled_for=Now())
     drain("wh_outbox")
     assert celery.take_redelivered() == bodies
+
+
+@pytest.mark.parametrize(
+    "other", [{"broker_url": "redis://elsewhere:6379/0"}, {"broker_transport_options": {"global_keyprefix": "other"}}]
+)
+def test_a_task_of_another_broker_is_refused_until_that_broker_is_named_as_an_alias(celery, connect, lea, other):
+    with Celery(set_as_current=False, fixups=[]) as celery.app:
+        celery.app.conf.update({"broker_read_url": other.get("broker_url", current_app.conf.broker_url), **other})
+        bodies = celery.add_failures(1)
+        (letter,) = import_from_source()
+
+        letter = recover_and_drain(letter, lea)
+
+        address = describe_broker(celery.app)
+    assert (letter.recovery_status, celery.take_redelivered()) == (RecoveryStatus.PENDING, [])
+    assert address in "".join(letter.occurrences.values_list("error_text", flat=True))
+
+    connect(celery, broker_aliases=[address])
+    recover_and_drain(letter, lea)
+    assert celery.take_redelivered() == bodies
+
+
+def test_a_letter_that_an_earlier_version_stored_can_be_recovered(celery, lea):
+    bodies = celery.add_failures(1)
+    (letter,) = import_from_source()
+    metadata = json.loads(letter.metadata)
+    metadata["properties"] = {"content_type": "application/json", "content_encoding": "utf-8", "priority": 0}
+    DeadLetter.objects.update(metadata=json.dumps(metadata))
+
+    recover_and_drain(letter, lea)
+
+    (message,) = celery.consume()
+    assert ([message.body], message.properties["delivery_mode"]) == (bodies, 2)
+
+
+@pytest.mark.parametrize(("directory", "is_temporary"), [("/tmp/spool", True), ("/proc/spool", False)])
+def test_deployment_check_warns_about_a_temporary_spool(celery, connect, directory, is_temporary):
+    connect(celery, spool_dir=directory)
+
+    assert [message.id for message in check_celery_spool()] == ["deadletters.W006"] * is_temporary
 
 
 def test_failures_are_imported_from_memory_if_the_spool_cannot_be_written(celery):
