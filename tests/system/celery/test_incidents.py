@@ -209,7 +209,8 @@ def test_a_task_that_the_broker_delivers_again_warns_and_is_closed_by_its_succes
 def test_a_broadcast_on_redis_is_recovered_with_a_warning(deploy):  # 5764
     project = Project(deploy, Setup("threads"), has_routes=True, CELERY_BROKER_TRANSPORT_OPTIONS={})
     project.wait_for("finished", project.send("succeed"))  # The worker has subscribed.
-    task_id = project.send("fail", queue=f"{project.deployment.name}-everyone")
+    task_id = str(uuid4())
+    project.deployment.call("broadcast", "fail", task_id)
     assert "every queue" in str(project.wait_for_letter(task_id).origin["warnings"])
     project.deployment.fix()
 

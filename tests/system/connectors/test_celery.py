@@ -12,6 +12,7 @@ from uuid import uuid4
 
 import pytest
 from celery import Celery, current_app
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 from kombu import Exchange, Queue
 
@@ -315,7 +316,7 @@ def test_a_letter_that_an_earlier_version_stored_can_be_recovered(celery, lea):
     (letter,) = import_from_source()
     metadata = json.loads(letter.metadata)
     metadata["properties"] = {"content_type": "application/json", "content_encoding": "utf-8", "priority": 0}
-    DeadLetter.objects.update(metadata=json.dumps(metadata))
+    DeadLetter.objects.update(metadata=RawSQL("%s::jsonb", [json.dumps(metadata)]))
 
     recover_and_drain(letter, lea)
 

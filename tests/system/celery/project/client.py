@@ -85,6 +85,11 @@ def send_chord(prefix: str, is_chained: bool) -> None:
     chord([member, sign("wait_for_release", "sibling")], sign("succeed", "body").on_error(sign("errback", "errback")))()
 
 
+def broadcast(name: str, task_id: str) -> None:
+    queue = app.amqp.queues[f"{settings.NAME}-everyone"]
+    app.send_task(name, task_id=task_id, queue=queue, declare=[queue.exchange])
+
+
 def revoke(task_id: str) -> None:
     assert app.control.revoke(task_id, reply=True, limit=1, timeout=60)
 
