@@ -20,6 +20,8 @@ DEFAULT = {
 }
 ON_REQUEST = {
     "celery_capture": "tests.bench.capture.celery_capture",
+    "celery_failures": "tests.bench.capture.celery_failures",
+    "celery_recovery": "tests.bench.capture.celery_recovery",
     "growth": "tests.bench.growth.growth",
     "moves": "tests.bench.moves.moves",
     "outdated_statistics": "tests.bench.bursts.outdated_statistics",

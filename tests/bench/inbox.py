@@ -223,8 +223,11 @@ def is_empty(table: str) -> bool:
     return not execute(f"SELECT 1 FROM {table} LIMIT 1")
 
 
-def get_peak_memory() -> float | None:
-    """Return the peak resident megabytes of the largest process that wrote a mark, or None without Linux's /proc."""
-    paths = {Path(f"/proc/{mark.process_id}/status") for mark in work.read_marks()}
+def get_peak_memory(*process_ids: int) -> float | None:
+    """Return the peak resident megabytes of the largest process, or None without Linux's /proc.
+
+    The processes are those that are given, and those that wrote a mark.
+    """
+    paths = {Path(f"/proc/{pid}/status") for pid in (*process_ids, *(mark.process_id for mark in work.read_marks()))}
     peaks = [re.findall(r"VmHWM:\s+(\d+) kB", path.read_text())[0] for path in paths if path.exists()]
     return max((int(kibibytes) * 1024 / 1e6 for kibibytes in peaks), default=None)

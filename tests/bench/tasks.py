@@ -1,3 +1,5 @@
+import os
+
 from celery import shared_task
 
 from tests.bench import work
@@ -7,3 +9,11 @@ from tests.bench import work
 def ping(payload):
     """A plain Celery task: the baseline of the latency benchmark."""
     work.noop(payload)
+
+
+@shared_task(name="bench.fail_on_request")
+def fail_on_request(payload):
+    """A plain Celery task that fails in a worker that has BENCH_FAIL set."""
+    work.noop(payload)
+    if os.environ.get("BENCH_FAIL"):
+        raise ValueError(f"Order {payload['number']} was declined.")
