@@ -1,7 +1,9 @@
 """The outbox transport that hands recovered letters to their connectors."""
 
 import json
-from typing import ClassVar
+from collections.abc import Sequence
+from typing import ClassVar, NamedTuple
+from uuid import UUID
 
 from deadletters.connectors import typed_json
 from deadletters.connectors.base import Redelivery
@@ -11,20 +13,40 @@ from deadletters.models import RecoveryStatus
 from queues.core.exceptions import PublishUnconfirmed
 from queues.core.outcomes import Terminal
 from queues.core.tokens import parse_token
+from queues.store.arrays import uuid_array
 from queues.transports.base import OutgoingMessage
 
-# There is no row once the recovery has an outcome. An edited payload may be stored only as jsonb.
-_LETTER_SQL = f"""
-SELECT l.source_table, l.message_type, l.destination, l.origin ->> 'identity', l.metadata::text,
+# An edited payload may be stored only as jsonb. "LATERAL (... LIMIT 1)" forces a lookup by key.
+_LETTERS_SQL = f"""
+SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'identity', l.metadata::text,
        coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8')),
        CASE WHEN l.edited_version IS NULL THEN false ELSE (
             SELECT count(DISTINCT v.message_id) > 1 FROM deadletters_payload_versions v
              WHERE v.dead_letter_id = l.dead_letter_id AND v.version IN (1, l.edited_version)) END,
        t.sent_at IS NOT NULL
-  FROM deadletters_recovery_tokens t
+  FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
+ CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t
  CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
- WHERE t.secret = %s AND l.recovery_status = {RecoveryStatus.RECOVERING} AND l.cycle < t.cycle
+ WHERE l.origin IS NOT NULL AND l.recovery_status = {RecoveryStatus.RECOVERING} AND l.cycle < t.cycle
+   AND (%(max_bytes)s::bigint IS NULL OR l.envelope_bytes + octet_length(l.metadata::text) <= %(max_bytes)s)
 """  # noqa: S608 - built from constants
+
+
+class _Letter(NamedTuple):
+    source: str
+    type: str
+    destination: str | None
+    identity: str | None
+    metadata: str
+    body: bytes
+    is_edited: bool
+    was_sent: bool
+
+
+def load_letters(secrets: Sequence[UUID], max_bytes: int | None = None) -> dict[UUID, _Letter]:
+    """Return imported letters by the secret of their token, unless they are larger or the recovery has an outcome."""
+    rows = fetch_all(_LETTERS_SQL, {"secrets": uuid_array(secrets), "max_bytes": max_bytes})
+    return {secret: _Letter(*columns) for secret, *columns in rows}
 
 
 class ConnectorTransport:
@@ -34,32 +56,31 @@ class ConnectorTransport:
 
     def publish(self, message: OutgoingMessage) -> None:
         """Redeliver the letter. See `Connector.redeliver` for the exceptions."""
-        if message.recovery_token is None:
+        token = message.recovery_token or ""
+        if (secret := parse_token(token)) is None:
             raise Terminal("Only recovered dead letters can be sent to a connector.")
-        secret = parse_token(message.recovery_token)
-        rows = fetch_all(_LETTER_SQL, [secret])
-        if not rows:
+        letter: _Letter | None = message.preloaded or load_letters([secret]).get(secret)
+        if letter is None:
             return  # An earlier attempt was delivered after all, and its outcome has already been recorded.
-        source, message_type, destination, identity, metadata_json, body, is_edited, was_sent = rows[0]
-        if destination is None:
+        if letter.destination is None:
             raise Terminal("The letter has no destination.")
-        if was_sent:
+        if letter.was_sent:
             raise Terminal("The source did not confirm the message. It may have arrived, so it was not sent again.")
 
-        metadata = json.loads(metadata_json)
+        metadata = json.loads(letter.metadata)
         redelivery = Redelivery(
             id=message.message_id,
-            token=message.recovery_token,
-            type=message_type,
-            destination=destination,
-            identity=json.loads(f'"{identity}"') if identity else None,
-            body=bytes(body),
+            token=token,
+            type=letter.type,
+            destination=letter.destination,
+            identity=json.loads(f'"{letter.identity}"') if letter.identity else None,
+            body=bytes(letter.body),
             headers=typed_json.decode(metadata["headers"]),
             properties=typed_json.decode(metadata["properties"]),
-            is_edited=is_edited,
+            is_edited=letter.is_edited,
         )
         try:
-            get_connector(source).redeliver(redelivery)
+            get_connector(letter.source).redeliver(redelivery)
         except PublishUnconfirmed:
-            if fetch_all(_LETTER_SQL, [secret]):  # Otherwise the consumer's outcome has proved the delivery.
+            if load_letters([secret]):  # Otherwise the consumer's outcome has proved the delivery.
                 raise

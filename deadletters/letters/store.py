@@ -14,24 +14,30 @@ from uuid_utils.compat import uuid7
 
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.subjects import add_subjects, has_subject_rules
+from deadletters.connectors.transport import load_letters
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
 from queues import outbox
 from queues.conf import conf
-from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, RecoveryAttempt, RejectedMessage
+from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, Recovery, RecoveryAttempt, RejectedMessage
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import read_metadata
 from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
 from queues.core.tokens import format_token
+from queues.store.arrays import uuid_array
 from queues.store.bodies import load_bodies
 
 _BODY_SQL = """
 SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
   FROM wh_dead_letters WHERE dead_letter_id = %s
+"""
+_TOKENS_SQL = """
+SELECT t.dead_letter_id, t.cycle, t.secret
+  FROM unnest(%s::uuid[], %s::integer[]) AS m(letter, cycle), deadletters_get_token(m.letter, m.cycle) t
 """
 
 
@@ -111,10 +117,13 @@ class Store:
         if updated_items:
             wakeups.wake_dispatcher()
 
-    def get_token(self, dead_letter_id: UUID, cycle: int) -> str | None:
-        """Return the token that was issued for a letter's delivery cycle."""
-        rows = fetch_all("SELECT secret FROM deadletters_get_token(%s, %s)", [dead_letter_id, cycle])
-        return format_token(rows[0][0]) if rows else None
+    def load_recoveries(
+        self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
+    ) -> Mapping[tuple[UUID, int], Recovery]:
+        """Return the token of each delivery cycle, with its letter if a connector is about to redeliver that."""
+        rows = fetch_all(_TOKENS_SQL, [uuid_array([pk for pk, _ in cycles]), [cycle for _, cycle in cycles]])
+        letters = load_letters([secret for _, _, secret in rows], max_bytes)
+        return {(pk, cycle): Recovery(format_token(secret), letters.get(secret)) for pk, cycle, secret in rows}
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""

@@ -35,6 +35,7 @@ log = structlog.get_logger(__name__)
 MAX_ITEMS_PER_STEP = 1_000
 MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
+LOCKED_RETRY_SECONDS = 0.2
 COUNT_CACHE_SECONDS = 1.0
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
@@ -92,6 +93,9 @@ def dispatch_runs(seconds: float) -> bool:
     cache: CountCache = {}
     while time.monotonic() < deadline:
         if not _dispatch_next(idle, cache):
+            # The process that has locked a run may have counted its items before the outcome that woke this one.
+            if RecoveryRun.objects.filter(state=RunState.RUNNING).exclude(pk__in=idle).exists():
+                wake_dispatcher_after(LOCKED_RETRY_SECONDS)
             return False
     return True
 

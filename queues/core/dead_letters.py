@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Protocol
+from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
 from queues.core.failures.failure import Failure
@@ -43,6 +43,13 @@ class FailedMessage:
     generation: str
     lease_token: UUID
     blocks_stream: bool = False
+
+
+class Recovery(NamedTuple):
+    """The token of a recovered outbox message, and any data that the store has loaded for its own transport."""
+
+    token: str
+    preloaded: Any = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -99,8 +106,13 @@ class DeadLetterStore(Protocol):
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update dead letters with the results of their recovery attempts."""
 
-    def get_token(self, dead_letter_id: UUID, cycle: int) -> str | None:
-        """Return the token to publish with a recovered outbox message, or None if it has none."""
+    def load_recoveries(
+        self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
+    ) -> Mapping[tuple[UUID, int], Recovery]:
+        """Load what is needed to publish recovered outbox messages, given the (letter id, cycle) of each.
+
+        Nothing larger than `max_bytes` is loaded for one message. A message that has no token is omitted.
+        """
         ...
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:

@@ -13,11 +13,10 @@ from django.db import Error, connection
 
 from queues import heartbeat
 from queues.conf import conf
-from queues.drainer import record
+from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import ClaimJournal
 from queues.drainer.delivery import Delivery, Result
 from queues.drainer.lanes import Lane
-from queues.store.bodies import load_bodies
 from queues.store.claims import ClaimKind, Lease
 
 log = structlog.get_logger(__name__)
@@ -81,7 +80,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     # Large bodies are loaded one at a time, when their message starts, to bound memory.
     max_bytes = conf().claim_bytes // conf().claim_batch
     try:
-        bodies = load_bodies(lane.queue.source, [row.message_id for row in rows if row.body_bytes <= max_bytes])
+        bodies = dispatch.load_messages(lane.queue.source, [row for row in rows if row.body_bytes <= max_bytes])
     except Error as error:
         if not connection.is_usable():
             raise

@@ -66,10 +66,22 @@ def get_time_limit(handler: Handler | None) -> float:
     return handler.time_limit.total_seconds() if handler and handler.time_limit else conf().time_limit_seconds
 
 
+def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body]:
+    """Return the bodies of claimed messages by position, so that publishing one needs no query of its own."""
+    bodies = load_bodies(source, [row.message_id for row in rows])
+    cycles = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
+    if source != OUTBOX or not cycles or not (store := dead_letter_store()):
+        return bodies
+    recoveries = store.load_recoveries(list(cycles.values()), conf().claim_bytes // conf().claim_batch)
+    for position in bodies.keys() & cycles.keys():
+        bodies[position] = bodies[position]._replace(recovery=recoveries.get(cycles[position]))
+    return bodies
+
+
 def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     """Return the call that delivers a message, or its result if the handler must not be called."""
     row, handler, queue = delivery.row, delivery.handler, delivery.lease.queue
-    body = delivery.body = delivery.body or load_bodies(queue.source, [row.message_id]).get(row.position)
+    body = delivery.body = delivery.body or load_messages(queue.source, [row]).get(row.position)
     if body is None:  # An operator has removed the message.
         return delivery.released()
     if delivery.is_exhausted:
@@ -175,7 +187,7 @@ def _build_message(delivery: Delivery, body: Body) -> Message:
 def _build_outgoing_message(row: ClaimedMessage, body: Body) -> OutgoingMessage:
     # The stored bytes are published unchanged. Decoding only verifies that a consumer can read them.
     decode_payload(body.event_data, body.envelope_raw, limits=conf().payload_limits())
-    store = dead_letter_store()
+    token, preloaded = body.recovery or (None, None)
     return OutgoingMessage(
         message_id=row.message_id,
         message_type=row.message_type,
@@ -190,5 +202,6 @@ def _build_outgoing_message(row: ClaimedMessage, body: Body) -> OutgoingMessage:
         flags=body.flags,
         sent_at=body.sent_at,
         waited=body.waited,
-        recovery_token=store.get_token(row.dead_letter_id, row.cycle) if store and row.dead_letter_id else None,
+        recovery_token=token,
+        preloaded=preloaded,
     )

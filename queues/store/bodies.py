@@ -7,6 +7,7 @@ from uuid import UUID
 
 from django.db import connection
 
+from queues.core.dead_letters import Recovery
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.store.arrays import uuid_array
 
@@ -19,6 +20,7 @@ class Body(NamedTuple):
         waited: How long an event has been queued, or how long an outbox message has waited for its destination.
         event_id, version: Set for events.
         destination, scope, is_event, flags: Set for outbox messages.
+        recovery: Set for a recovered outbox message.
     """
 
     event_data: str
@@ -35,6 +37,7 @@ class Body(NamedTuple):
     scope: str | None = None
     is_event: bool = False
     flags: int | None = None
+    recovery: Recovery | None = None
 
 
 _QUERIES = {

@@ -18,6 +18,7 @@ class OutgoingMessage:
         metadata: `{"headers": {...}, "stream": "name"}`. Both keys are optional.
         waited: The time since the message was created or its destination's circuit opened, whichever is later.
         recovery_token: Set if the message is the recovery of a dead letter. A consumer can confirm it with the token.
+        preloaded: Data that the dead letter store has loaded for its own transport.
     """
 
     message_id: UUID
@@ -34,6 +35,7 @@ class OutgoingMessage:
     sent_at: datetime
     waited: timedelta
     recovery_token: str | None = field(default=None, repr=False)
+    preloaded: Any = field(default=None, repr=False)
 
 
 class Transport(Protocol):

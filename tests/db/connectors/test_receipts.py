@@ -338,3 +338,23 @@ def test_upgrade_sends_queued_recoveries_and_warns_about_sent_ones(worker, opera
     DeadLetter.objects.update(redelivered_at=Now() - timedelta(days=1))
     timeouts.sweep()
     assert len(sent.get_warnings()) == 1
+
+
+def test_redeliveries_of_a_batch_take_a_constant_number_of_queries(worker, operator):
+    counts = []
+    for count in (1, 2, 10):  # The first drain also registers the process.
+        for _ in range(count):
+            services.recover(dead_letter_id=worker.add().pk, user=operator)
+        with CaptureQueriesContext(connection) as queries:
+            drain("wh_outbox")
+        counts.append(len(queries))
+
+    assert (counts[1], len(worker.redelivered)) == (counts[2], 13)
+
+
+def test_letter_that_is_too_large_to_preload_is_redelivered(worker, operator, configure):
+    configure(CLAIM_BYTES=100_000, CLAIM_BATCH=100)
+
+    recover_and_drain(worker.add(body=b"x" * 2_000), operator)
+
+    assert worker.redelivered[0].body == b"x" * 2_000

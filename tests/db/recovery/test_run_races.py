@@ -13,7 +13,7 @@ from deadletters.recovery.plan import Plan
 from queues import NewMessage, send_many
 from queues.models import InboxMessage
 from tests.support.factories import create_user
-from tests.support.locking import run_concurrently, wait_for_lock_waiter
+from tests.support.locking import open_connection, run_concurrently, wait_for_lock_waiter
 from tests.support.rows import move_with_sql
 from tests.support.runs import (
     ALL_LETTERS,
@@ -191,3 +191,18 @@ def test_snapshot_does_not_lock_letters(shop, operator):
         assert run_concurrently(move) == [4]
     services.start(user=operator, run_id=run_id, plan=SINGLE_BATCH)
     assert sum(item_counts(run_id).values()) == 3
+
+
+def test_dispatcher_returns_to_a_run_that_another_process_had_locked(shop, operator, monkeypatch):
+    dead_letter_messages(1)
+    start_and_dispatch(operator)
+    delays = []
+    monkeypatch.setattr(dispatcher, "wake_dispatcher_after", delays.append)
+
+    dispatcher.dispatch_runs(5)
+    assert not delays
+    with open_connection() as other, other.transaction():
+        other.execute("SELECT FROM deadletters_recovery_runs FOR UPDATE")
+        dispatcher.dispatch_runs(5)
+
+    assert len(delays) == 1

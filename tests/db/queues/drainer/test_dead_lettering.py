@@ -75,17 +75,17 @@ def test_unreadable_payloads_that_fill_a_claim_are_dead_lettered_without_an_atte
 
 def test_large_bodies_are_loaded_one_at_a_time(work, configure, monkeypatch):
     configure(CLAIM_BYTES=1000, CLAIM_BATCH=10)
-    prefetched = []
+    queries = []
 
-    def record_prefetch(source, message_ids):
-        prefetched.extend(message_ids)
+    def record_query(source, message_ids):
+        queries.append(message_ids)
         return load_bodies(source, message_ids)
 
-    monkeypatch.setattr("queues.drainer.claim.load_bodies", record_prefetch)
-    small, _ = work.put("small"), work.put("x" * 500)
+    monkeypatch.setattr("queues.drainer.dispatch.load_bodies", record_query)
+    small, large = work.put("small"), work.put("x" * 500)
     work.drain()
 
-    assert prefetched == [small]
+    assert queries == [[small], [large]]
     assert sorted(work.payloads) == ["small", "x" * 500]
 
 
