@@ -2,7 +2,6 @@
 
 import gzip
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -11,6 +10,8 @@ from contextlib import suppress
 import pytest
 from django.conf import settings
 from django.test import Client
+from h2.connection import H2Connection
+from h2.events import ResponseReceived
 
 from deadletters.models import RecoveryRun
 from tests.support.api import APIClient
@@ -87,6 +88,22 @@ def post(port, path, headers, body, *, is_cut_off=False):
     return int(status_line.split()[1]) if status_line else None
 
 
+def post_with_http2(port, path, headers, body):
+    """Return the status. curl can miss it if the server answers and resets the stream before the upload ends."""
+    client = H2Connection()
+    client.initiate_connection()
+    request = {":method": "POST", ":scheme": "http", ":authority": "127.0.0.1", ":path": path}
+    client.send_headers(1, [*request.items(), *headers.items()])
+    client.send_data(1, body, end_stream=True)
+    with socket.create_connection(("127.0.0.1", port), timeout=120) as connection:
+        connection.sendall(client.data_to_send())
+        while data := connection.recv(65536):
+            for event in client.receive_data(data):
+                if isinstance(event, ResponseReceived):
+                    return int(dict(event.headers)[b":status"])
+    return None
+
+
 def get_start_year():
     starts_at = RecoveryRun.objects.get().starts_at
     return starts_at and starts_at.year
@@ -131,13 +148,7 @@ def test_chunked_body_is_read_or_refused(server, start_request, length):
 
 def test_http2_body_without_a_length_is_read_or_refused(server, start_request):
     (name, port), (path, headers, body) = server, start_request
-    if name == "runserver" or not shutil.which("curl"):
-        pytest.skip("needs curl, and a server that speaks HTTP/2")
-    options = ["-sS", "--http2-prior-knowledge", "-XPOST", "-T-", "-o", os.devnull, "-w%{http_code}", "--noproxy", "*"]
-    options += [f"-H{header}: {value}" for header, value in headers.items()]
+    if name == "runserver":
+        pytest.skip("needs a server that speaks HTTP/2")
 
-    result = subprocess.run(
-        ["curl", *options, f"http://127.0.0.1:{port}{path}"], input=body, capture_output=True, timeout=120, check=False
-    )
-
-    assert_read_or_refused(int(result.stdout), name, headers)
+    assert_read_or_refused(post_with_http2(port, path, headers, body), name, headers)
