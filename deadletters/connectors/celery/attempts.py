@@ -127,7 +127,6 @@ def _get_attempt(task: Task, task_id: str) -> Attempt | None:
     return attempt if attempt and attempt.task_id == task_id and not task.request.is_eager else None
 
 
-@signals.task_prerun.connect
 def _leave_chord(task: Task, task_id: str, **_: Any) -> None:
     """Keep a recovered task out of a chord that has counted its failure.
 
@@ -149,14 +148,12 @@ def _leave_chord(task: Task, task_id: str, **_: Any) -> None:
         del options["chord"]
 
 
-@signals.task_postrun.connect
 def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
     if attempt := _get_attempt(task, task_id):
         # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
         attempt.outcome = _find_outcome(attempt, task, state, retval, sys.exception())
 
 
-@signals.task_internal_error.connect
 def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_: Any) -> None:
     """Record an error before or after all other signals, such as invalid arguments. Celery may call it a success."""
     attempt = _get_attempt(sender, task_id)
@@ -164,7 +161,6 @@ def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_
         attempt.outcome = Outcome.from_error(exception)
 
 
-@signals.before_task_publish.connect
 def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Add the token to a retry, and to the tasks with which a recovered task replaces itself.
 
@@ -180,7 +176,6 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
             headers[REPLACEMENT_HEADER] = task_id
 
 
-@signals.after_task_publish.connect
 def _record_retry(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     attempt = _current.get()
     if attempt and sender == attempt.task_name:
@@ -250,3 +245,11 @@ def _find_first_error(error: BaseException) -> BaseException:
 def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool:
     codes = {getattr(inspect.unwrap(function), "__code__", None) for function in functions}
     return any(frame.f_code in codes for frame, _ in walk_tb(error.__traceback__))
+
+
+# A pool process that is spawned instead of forked imports this module when it receives its first task.
+signals.task_prerun.connect(_leave_chord)
+signals.task_postrun.connect(_record_outcome)
+signals.task_internal_error.connect(_record_internal_error)
+signals.before_task_publish.connect(_pass_on_token)
+signals.after_task_publish.connect(_record_retry)

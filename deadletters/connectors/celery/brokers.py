@@ -3,7 +3,7 @@
 from functools import cache
 
 from celery import Celery
-from kombu import Connection
+from kombu.connection import Connection
 
 from queues.conf import conf
 
@@ -27,7 +27,8 @@ def connect_for_recovery(app: Celery) -> Connection:
     """Return an unopened connection with the app's TLS settings, key prefix and priority steps, and with timeouts."""
     timeout = conf().transport_timeout_seconds
     options = {"confirm_publish": True, **dict.fromkeys(_TIMEOUT_OPTIONS, timeout)}
-    return app.connection_for_write(connect_timeout=timeout, transport_options=options)
+    connection: Connection = app.connection_for_write(connect_timeout=timeout, transport_options=options)
+    return connection
 
 
 def _list_addresses(connection: Connection) -> list[str]:

@@ -13,9 +13,8 @@ from uuid import UUID
 
 from amqp.exceptions import ChannelError
 from celery import Celery, current_app
-from kombu import Exchange, Queue
 from kombu.compression import compress
-from kombu.entity import PERSISTENT_DELIVERY_MODE
+from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange, Queue
 from kombu.message import Message
 
 from deadletters.connectors import typed_json

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from kombu import Queue
+from kombu.entity import Queue
 from kombu.message import Message
 
 from deadletters.connectors.base import TOKEN_HEADER
