@@ -9,10 +9,11 @@
 #   recovery  Recover 100,000 dead letters.
 #   clean     Delete the virtual environments and caches, but not the data directory.
 #
+#   test-celery      Check the guarantees with real Celery workers, in every set-up. Pass pytest options in ARGS.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 .DEFAULT_GOAL := run
-.PHONY: run test test-all lint bench soak recovery clean system-packages rabbitmq4
+.PHONY: run test test-all test-celery celery-oldest lint bench soak recovery clean system-packages rabbitmq4
 
 PYTHONS = python3 python3.14 python3.13 python3.12 python3.11
 PY = .venv/bin/python
@@ -28,8 +29,20 @@ run: $(RUNNABLE)
 test: $(INSTALLED)
 	@$(PYTEST) -m "not slow" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
 
-test-all: $(INSTALLED)
-	@$(PYTEST) $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
+test-all: $(INSTALLED) celery-oldest
+	@$(PYTEST) -m "not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
+
+test-celery: $(INSTALLED) celery-oldest
+	@$(PYTEST) tests/system/celery $(ARGS)
+
+celery-oldest: .venv-celery-oldest/.installed
+
+# The floors of Celery and its clients. The tests put this directory first on the path of some workers.
+.venv-celery-oldest/.installed: $(RUNNABLE)
+	@rm -rf $(@D)
+	@$(PIP) --no-deps --target $(@D) \
+	  $$(sed -nE 's/^  "(amqp|billiard|celery|kombu|redis)>=([0-9.]+)".*/\1==\2/p' pyproject.toml)
+	@touch $@
 
 system-packages:
 	@tests/system-packages.sh install

@@ -79,7 +79,7 @@ class Audit:
             outcome = history.get_outcome(self.round - 1)
             for letter in history.letters[:1] if outcome and outcome.name == "failed" else ():
                 if letter.recovery_status == RecoveryStatus.PENDING:
-                    response = services.recover(dead_letter_id=letter.pk, user=self.user)
+                    response = services.recover(dead_letter_id=letter.pk, user=self.user, acknowledge_warnings=True)
                     if response.is_sent:
                         self._recovered.add(name)
                     else:

@@ -27,14 +27,14 @@ class Expected:
     Attributes:
         runs: How often it starts in each round, or the permitted numbers.
         error: A pattern for the first line of its letter's error, or None if its failure needs no letter.
-        has_warning: Recovery cannot repair everything, so its letter must have a warning.
+        has_warning: Whether its letter must or must not have a warning. A needless one prevents automatic recovery.
         has_own_limits: Its message only repeats the time limits of the task, so recovery must drop them.
         arguments: The positional arguments of its last run.
     """
 
     runs: tuple[int | Container[int], ...]
     error: str | None = None
-    has_warning: bool = False
+    has_warning: bool | None = None
     has_own_limits: bool = False
     arguments: list[Any] | None = None
 
@@ -48,6 +48,7 @@ def runs(*counts: int | Container[int], **options: Any) -> Expected:
 
 
 FAILS = fails()
+FAILS_PLAINLY = fails(has_warning=False)
 RUNS_ONCE = runs(1, 0, 0)
 NEVER_RUNS = runs(0, 0, 0)
 CONTINUES = runs(0, 0, 1, arguments=["charged"])
@@ -100,7 +101,7 @@ def case(name: str, main: Expected, send: Any = None, *, needs: tuple[Limit, ...
 
 def option(name: str, *, needs: tuple[Limit, ...] = (), **options: Any) -> None:
     """Add a case that sends a failing task with options of `apply_async`."""
-    case(name, FAILS, lambda s: s("fail", {"id": 42}, currency="€").set(**options), needs=needs)
+    case(name, FAILS_PLAINLY, lambda s: s("fail", {"id": 42}, currency="€").set(**options), needs=needs)
 
 
 def get_task_id(project_name: str, case_name: str, label: str) -> str:
@@ -131,7 +132,7 @@ case(
 case("terminate", RUNS_ONCE, needs=(PROCESSES, CONTROL))
 
 # Exceptions
-case("fail", FAILS, lambda s: s("fail", {"id": 42}, cart=UUID(int=7), total=Decimal("1.50"), note="é\u2028"))
+case("fail", FAILS_PLAINLY, lambda s: s("fail", {"id": 42}, cart=UUID(int=7), total=Decimal("1.50"), note="é\u2028"))
 case("fail_late", FAILS)
 case("fail_late_without_ack", FAILS)
 case("fail_expectedly", FAILS)
@@ -166,7 +167,7 @@ case("crash_late", fails("WorkerLostError"), needs=(PROCESSES,))
 # Retries
 case("retry", fails(runs=(3, 3, 1)))
 case("retry_late", fails(runs=(3, 3, 1)))
-case("autoretry", fails(runs=(3, 3, 1)))
+case("autoretry", fails(runs=(3, 3, 1), has_warning=False))
 case("retry_without_error", fails(runs=(2, 2, 1)))
 case("retry_then_fail", fails(runs=(2, 2, 2)))
 case("retry_without_throwing", fails(runs=(2, 2, 2)))
@@ -220,7 +221,7 @@ case(
     first=RUNS_ONCE,
     last=CONTINUES,
 )
-case("link", FAILS, lambda s: s("fail").set(link=s("succeed", label="callback")), callback=CONTINUES)
+case("link", FAILS_PLAINLY, lambda s: s("fail").set(link=s("succeed", label="callback")), callback=CONTINUES)
 case(
     "link_error",
     fails(has_warning=True),
@@ -363,6 +364,11 @@ def send_with_many_options(s: Any) -> Any:
     return s("fail", {"id": 42}).set(**options)
 
 
-case("many_options", FAILS, send_with_many_options)
+case("many_options", FAILS_PLAINLY, send_with_many_options)
 
-REPRESENTATIVE_CASES = ("many_options", "retry_then_fail", "chain", "fail_late", "invalid_json")
+
+def get_representative_cases(setup: Setup) -> tuple[str, ...]:
+    if (setup.pool, setup.backend) == ("gevent", "redis_down"):
+        # In this pool, sending a retry or the next task of a chain subscribes to its result, which fails.
+        return ("many_options", "succeed", "link", "fail_late", "invalid_json")
+    return ("many_options", "retry_then_fail", "chain", "fail_late", "invalid_json")

@@ -89,6 +89,8 @@ class Deployment:
 
         self.call("prepare")
         eventually(is_ready, "the worker is ready")
+        path = next(record["celery"] for record in self.ledger.records if record["event"] == "ready")
+        assert Path(path).is_relative_to(OLDEST_CELERY) == (self.setup.version == "oldest")
 
     def supervise(self) -> None:
         """Restart the worker if it has exited, as a process manager would."""

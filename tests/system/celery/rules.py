@@ -134,6 +134,8 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
         yield "rule 4: its work was done, but the letter has no warning"
     if latest.name == "failed" and history.expected.has_warning and not warnings:
         yield "rule 4: recovery cannot repair its workflow, but the letter has no warning"
+    if latest.name == "failed" and history.expected.has_warning is False and warnings:
+        yield f"rule 4: the letter has a needless warning: {warnings}"
     if latest.name == "failed" and letter.next_recovery_at:
         yield "rule 4: the letter is scheduled for automatic recovery"
 

@@ -44,6 +44,17 @@ FULL_LIST = [
 ]
 """These run every case, with and without capture."""
 
+MORE_FULL_LISTS = [
+    Setup("prefork", "valkey", "oldest", "django", "sentry"),
+    Setup("threads", "classic", "oldest", "redis", "otel"),
+    Setup("prefork", "classic", "newest", "nobackend", "plain"),
+    Setup("gevent", "quorum", "newest", "django", "sentry"),
+    Setup("prefork", "sqs", "newest", "redis", "otel"),
+    Setup("gevent", "sqs", "oldest", "nobackend", "plain"),
+    Setup("solo", "classic", "oldest", "django", "sentry"),
+]
+"""These do too, but not in CI."""
+
 PAIRS = [
     Setup("prefork", "valkey", "oldest", "nobackend", "plain"),
     Setup("threads", "classic", "oldest", "nobackend", "sentry"),
@@ -60,10 +71,14 @@ PAIRS = [
     Setup("prefork", "sqs", "oldest", "redis_down", "plain"),
     Setup("threads", "valkey", "newest", "redis_down", "sentry"),
     Setup("gevent", "classic", "newest", "redis_down", "otel"),
-    Setup("solo", "quorum", "newest", "redis_down", "sentry"),
     Setup("prefork", "valkey", "newest", "django_down", "otel"),
     Setup("threads", "classic", "oldest", "django_down", "plain"),
     Setup("gevent", "quorum", "newest", "django_down", "sentry"),
+]
+"""These run the representative cases. With `SOLO_OUTAGES`, they contain every supported pair of values."""
+
+SOLO_OUTAGES = [
+    Setup("solo", "quorum", "newest", "redis_down", "sentry"),
     Setup("solo", "sqs", "oldest", "django_down", "otel"),
 ]
-"""These run the representative cases. Every supported pair of values is in at least one of them."""
+"""These run one task, because a solo worker exits as soon as it cannot store a result."""

@@ -6,15 +6,27 @@ Select set-ups with `-k`, as in `-k "full and gevent"`. CELERY_CASES replaces th
 """
 
 import os
+from contextlib import ExitStack
 from fnmatch import fnmatchcase
 from itertools import combinations, product
+from uuid import uuid4
 
 import pytest
 
+from deadletters.models import DeadLetter, RecoveryStatus
 from tests.support.factories import create_user
+from tests.support.workers import eventually
 from tests.system.celery.audit import Audit
-from tests.system.celery.cases import CASES, REPRESENTATIVE_CASES
-from tests.system.celery.setups import DIMENSIONS, FULL_LIST, PAIRS, UNSUPPORTED_PAIRS, Setup
+from tests.system.celery.cases import CASES, get_representative_cases
+from tests.system.celery.setups import (
+    DIMENSIONS,
+    FULL_LIST,
+    MORE_FULL_LISTS,
+    PAIRS,
+    SOLO_OUTAGES,
+    UNSUPPORTED_PAIRS,
+    Setup,
+)
 
 CHOSEN_SETUPS = [Setup(*os.environ["CELERY_SETUP"].split("-"))] if "CELERY_SETUP" in os.environ else []
 
@@ -35,7 +47,11 @@ def check_cases(deploy, setup, names, *, has_control):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("setup", CHOSEN_SETUPS or FULL_LIST, ids=str)
+@pytest.mark.parametrize(
+    "setup",
+    CHOSEN_SETUPS or [*FULL_LIST, *(pytest.param(setup, marks=pytest.mark.exhaustive) for setup in MORE_FULL_LISTS)],
+    ids=str,
+)
 def test_full_list(deploy, setup):
     check_cases(deploy, setup, list(CASES), has_control=True)
 
@@ -43,10 +59,36 @@ def test_full_list(deploy, setup):
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", CHOSEN_SETUPS or PAIRS, ids=str)
 def test_representative_cases(deploy, setup):
-    check_cases(deploy, setup, REPRESENTATIVE_CASES, has_control=False)
+    check_cases(deploy, setup, get_representative_cases(setup), has_control=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setup", SOLO_OUTAGES, ids=str)
+def test_failure_that_stops_a_solo_worker_has_a_truthful_letter(deploy, setup):
+    deployment = deploy(setup)
+    deployment.wait_until_ready()
+    with ExitStack() as outage:
+        with deployment.pause_tasks():
+            deployment.call("send", ["fail"])
+            outage.enter_context(deployment.stop_backend())
+        deployment.stop_worker(signal_number=None)
+    deployment.fix()
+    deployment.restart_worker()
+    deployment.call("send_marker", str(uuid4()))
+    eventually(DeadLetter.objects.filter(message_type="marker").exists, "the marker is imported")
+
+    letter = DeadLetter.objects.get(message_type="fail")
+    assert "CardDeclined" in letter.error_text.splitlines()[0]
+    # The broker delivers the task again if the worker exited before its acknowledgement.
+    has_succeeded = any(record["event"] == "finished" for record in deployment.ledger.read())
+    if has_succeeded:
+        assert letter.recovery_status == RecoveryStatus.RECOVERED or letter.origin.get("warnings")
+    else:
+        assert letter.recovery_status == RecoveryStatus.PENDING
 
 
 def test_the_setups_cover_every_supported_pair_of_values():
     pairs = {pair for first, second in combinations(DIMENSIONS.values(), 2) for pair in product(first, second)}
 
-    assert {pair for setup in PAIRS for pair in combinations(setup, 2)} == pairs - UNSUPPORTED_PAIRS.keys()
+    covered = {pair for setup in PAIRS + SOLO_OUTAGES for pair in combinations(setup, 2)}
+    assert covered == pairs - UNSUPPORTED_PAIRS.keys()

@@ -5,6 +5,7 @@ from copy import deepcopy
 from functools import wraps
 from typing import Any
 
+import celery
 from celery import Task, signals
 from celery.exceptions import Reject
 from kombu.message import Message
@@ -70,7 +71,7 @@ def record_internal_error(request: dict[str, Any], exception: BaseException, **_
 
 @signals.worker_ready.connect
 def record_readiness(**_: Any) -> None:
-    ledger.write("ready", None)
+    ledger.write("ready", None, celery=celery.__file__)
 
 
 @signals.worker_init.connect
