@@ -5,7 +5,6 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
-import amqp
 from django.apps import apps
 from django.conf import settings
 from django.contrib.auth import get_user_model
@@ -20,7 +19,6 @@ from django.urls import NoReverseMatch, reverse
 from deadletters.alerts.channels import is_valid_url
 from deadletters.conf import conf
 from deadletters.connectors.celery import CeleryConnector
-from deadletters.connectors.rabbitmq import RabbitMQConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
@@ -56,17 +54,6 @@ def check_alert_channels(**_: Any) -> list[CheckMessage]:
         for name, url in conf().alert_channels.items()
         if not is_valid_url(url)
     ]
-
-
-@register()
-def check_amqp_version(**_: Any) -> list[CheckMessage]:
-    """Check py-amqp's version only if it matters, so that other projects can keep the one that they have pinned."""
-    if amqp.VERSION >= (5, 4) or not any(isinstance(each, RabbitMQConnector) for each in get_connectors().values()):
-        return []
-    message = (
-        f"amqp {amqp.__version__} misreads some integer headers, which the RabbitMQ connector cannot then restore."
-    )
-    return [checks.Warning(message, hint="Upgrade amqp to version 5.4 or later.", id="deadletters.W005")]
 
 
 @register(deploy=True)

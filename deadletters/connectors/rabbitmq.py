@@ -1,48 +1,192 @@
-"""Import RabbitMQ dead-letter queues, and redeliver their messages to the queues where they failed."""
+"""Import RabbitMQ dead-letter queues, and redeliver their messages to the queues where they failed.
+
+A quorum queue counts every message that is returned to it, and discards the message at its delivery limit. The import
+therefore takes messages one at a time with `basic.get`, and stores every message that it takes. A consumer's prefetch
+would hold messages of unknown total size, and return the rest when the import stops.
+"""
 
 import os
+import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from functools import partial
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
 from ssl import CERT_REQUIRED
 from typing import Any
 from urllib.parse import urlsplit
 
 from amqp import Message
-from amqp.exceptions import AccessRefused, AMQPError, ChannelError, MessageNacked, NotAllowed, NotFound
-from amqp.method_framing import frame_handler
-from amqp.serialization import dumps
-from kombu.connection import Connection
+from amqp.exceptions import (
+    AccessRefused,
+    AMQPError,
+    AMQPNotImplementedError,
+    ChannelError,
+    MessageNacked,
+    NotAllowed,
+    NotFound,
+    ResourceLocked,
+)
 
+from deadletters.connectors import rabbitmq_wire as wire
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.celery.messages import ROUTING_HEADER, get_own_token, is_task, restart_task
 from deadletters.connectors.options import check_queue_options
-from deadletters.connectors.rabbitmq_headers import diagnose, get_message_type, remove_failure_headers
+from deadletters.connectors.rabbitmq_headers import Diagnosis, diagnose, get_message_type, remove_failure_headers
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
-from queues.transports.kombu import create_connection, disconnect, open_channel
+from queues.transports.kombu import MAX_NAME_BYTES, create_connection, disconnect, open_channel
 
 BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024
-IDLE_SECONDS = 2
-"""How long to wait for messages that were counted. Another consumer may have taken them."""
+GET_TIMEOUT_SECONDS = 60
+"""Giving up on a large message that the broker is slow to read would count as a delivery."""
+RISKY_DELIVERY_COUNTS = range(10, 20)
+"""Close to RabbitMQ's default limit of 20. A higher count is the one that the message reached where it failed."""
+QUEUE_CACHE_SECONDS = 5
 
-UNREADABLE_HEADER = "deadletters-unreadable-properties"
-"""Holds the encoded properties and headers of a message if the client library cannot decode them."""
+REQUEUED_HEADER = "deadletters-requeued"
+"""The exchange and routing key of a dead letter that an import has moved to the end of its queue."""
 
-# The broker rejects another user's user_id, and an old expiration would discard the message again.
-_REDELIVERED_PROPERTIES = (
-    *("content_type", "content_encoding", "priority", "correlation_id", "reply_to", "message_id", "timestamp"),
-    *("type", "app_id"),
-)
-_ROUTING_HEADERS = ("CC", "BCC")
-"""RabbitMQ would also deliver the message to the queues that these headers name."""
 _ID_HEADERS = ("ce-id", "NServiceBus.MessageId")
+_ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
+"""They repeat the arguments of a Celery task as text in which secrets cannot be masked, so they are not stored."""
+_NO_DESTINATION = "Its headers do not name the queue where it failed, and no destination is configured for its queue."
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Delivery:
+    """A message that was taken from a dead-letter queue and is not acknowledged yet.
+
+    Attributes:
+        is_repeat: An earlier import may have taken it. RabbitMQ 4 also says so if it was requeued before it failed.
+        delivery_count: How often it was returned to a quorum queue. On RabbitMQ 4, that can be the one where it failed.
+    """
+
+    queue: str
+    tag: int
+    body: bytes
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+    size: int
+    exchange: str
+    routing_key: str
+    is_repeat: bool
+    delivery_count: int
+
+
+class _Session:
+    """A broker connection, used by one thread at a time."""
+
+    def __init__(self, url: str, ssl: Mapping[str, Any]) -> None:
+        self.connection = connection = create_connection(url)
+        framing = {"frame_handler": wire.create_frame_handler, "frame_writer": wire.create_frame_writer}
+        connection.transport_options = {**(connection.transport_options or {}), **framing}
+        if urlsplit(url).scheme == "amqps":
+            # kombu does not verify the server's certificate by default.
+            connection.ssl = {"cert_reqs": CERT_REQUIRED, "server_hostname": connection.hostname, **ssl}
+        try:
+            self.channel = open_channel(connection)
+            # A failed declaration closes its channel, which would return the messages that the channel has taken.
+            self._declarations = connection.channel()
+        except BaseException:
+            disconnect(connection)
+            raise
+        self._consumers: dict[str, int | None] = {}
+        self._cached_at = time.monotonic()
+
+    def ping(self) -> None:
+        self.channel.basic_qos(0, 0, False)  # AMQP has no ping. This request changes nothing.
+
+    def inspect(self, queue: str) -> Any:
+        """Return the `message_count` and `consumer_count` of a queue."""
+        return self._declarations.queue_declare(queue, passive=True)
+
+    def count_consumers(self, queue: str) -> int | None:
+        """Return the number of consumers, or None if there is certainly no such queue."""
+        if not queue or len(queue.encode()) > MAX_NAME_BYTES:
+            return None
+        if time.monotonic() > self._cached_at + QUEUE_CACHE_SECONDS:
+            self._consumers, self._cached_at = {}, time.monotonic()
+        if queue not in self._consumers:
+            try:
+                self._consumers[queue] = self.inspect(queue).consumer_count
+            except NotFound:
+                self._consumers[queue] = None
+            except (AccessRefused, ResourceLocked):
+                self._consumers[queue] = 0
+        return self._consumers[queue]
+
+    def find_usable_keys(self, keys: Sequence[str], destination: str) -> list[str]:
+        """Replace each routing key with which the default exchange would reach another queue by the destination."""
+
+        def is_free(key: str) -> bool:
+            return len(key.encode()) <= MAX_NAME_BYTES and self.count_consumers(key) is None
+
+        return [key if key != destination and is_free(key) else destination for key in keys]
+
+    def take(self, queue: str) -> _Delivery | None:
+        self.channel.connection.sock.settimeout(GET_TIMEOUT_SECONDS)
+        message = self.channel.basic_get(queue)
+        if message is None:
+            return None
+        info, encoded, body = message.delivery_info, message.properties["encoded"], bytes(message.body or b"")
+        headers, properties = wire.decode_properties(encoded)
+        match headers.pop(REQUEUED_HEADER, None):
+            case [str(exchange), str(routing_key)]:
+                is_repeat = True
+            case _:
+                exchange, routing_key, is_repeat = info["exchange"], info["routing_key"], info["redelivered"]
+        count = headers.get("x-delivery-count")
+        return _Delivery(
+            queue=queue,
+            tag=info["delivery_tag"],
+            body=body,
+            headers=headers,
+            properties=properties,
+            size=len(body) + len(encoded),
+            exchange=exchange,
+            routing_key=routing_key,
+            is_repeat=is_repeat,
+            delivery_count=count if info["redelivered"] and isinstance(count, int) else 0,
+        )
+
+    def close(self) -> None:
+        try:
+            self.connection.release()  # A clean shutdown makes the broker process pending acknowledgements.
+        except (OSError, AMQPError):
+            disconnect(self.connection)
+
+
+@dataclass
+class _Backlog:
+    """The progress of one import through one queue.
+
+    Attributes:
+        remaining: How many more messages to take, or None before the queue was measured.
+        trial_size: The size of a batch with messages that an earlier import may have failed on. It starts at one and
+            doubles, so that a failure that persists costs few messages a delivery.
+        is_shared: The queue has consumers, whose unacknowledged messages an import cannot see.
+    """
+
+    queue: str
+    remaining: int | None = None
+    trial_size: int = 1
+    is_shared: bool = False
+
+    def measure(self, session: _Session) -> None:
+        for _ in range(10):  # For a moment, a quorum queue counts the previous import as its consumer.
+            state = session.inspect(self.queue)
+            if not state.consumer_count:
+                break
+            time.sleep(0.1)
+        self.is_shared = state.consumer_count > 0
+        # Always ask for a message. A stream, or a queue that the user may not read, can look empty.
+        self.remaining = max(state.message_count, 1)
 
 
 class RabbitMQConnector(Connector):
-    """Consumes dead-letter queues, classic or quorum. It never declares a queue.
+    """Consumes dead-letter queues, classic or quorum. It never creates a queue, an exchange or a binding.
 
     Args:
         url: An `amqp://` or `amqps://` URL, including the virtual host.
@@ -65,74 +209,118 @@ class RabbitMQConnector(Connector):
         super().__init__(name)
         if not isinstance(url, str) or urlsplit(url).scheme not in ("amqp", "amqps"):
             raise ValueError("url must start with amqp:// or amqps://.")
+        if ssl and urlsplit(url).scheme != "amqps":
+            raise ValueError("url must start with amqps:// if ssl is set.")
         check_queue_options(queues, destinations)
         self.url, self.queues, self.destinations, self.ssl = url, queues, destinations or {}, ssl or {}
         # Keyed by process id, because a forked child must not use its parent's sockets.
-        self._idle_channels: defaultdict[int, deque[tuple[Connection, Any]]] = defaultdict(deque)
+        self._idle_sessions: defaultdict[int, deque[_Session]] = defaultdict(deque)
+        self._refused_users: set[object] = set()
 
-    def count_pending(self, cursor: Any) -> int:  # noqa: ARG002
-        with self._connect() as connection:
-            return sum(_count_messages(connection, queue) for queue in self.queues)
+    def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
+        with closing(self._connect()) as session, suppress(OSError, AMQPError):  # `fetch` explains the error.
+            return sum(session.inspect(queue).message_count for queue in self.queues)
+        return None
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
+        """Yield the messages that are in the queues now. The queues take turns, so that a backlog delays no other."""
+        backlogs = deque(_Backlog(queue) for queue in self.queues)
         errors = []
-        with self._connect() as connection:
-            for queue in self.queues:
+        while backlogs:
+            with closing(self._connect()) as session:
                 try:
-                    count = _count_messages(connection, queue)
-                except ConnectorError as error:  # One missing queue must not stop the import of the others.
-                    errors.append(str(error))
-                    continue
-                if count:
-                    yield from self._consume(connection, queue, count)
+                    while backlogs:
+                        backlog = backlogs.popleft()
+                        yield from self._fetch_batch(session, backlog)
+                        if backlog.remaining:
+                            backlogs.append(backlog)
+                except (OSError, AMQPError) as error:  # The other queues continue on a new connection.
+                    if isinstance(error, OSError):
+                        disconnect(session.connection)  # A clean shutdown would wait for another timeout.
+                    errors.append(self._describe_queue_error(backlog.queue, error))
         if errors:
             raise ConnectorError(" ".join(errors))
 
-    def _consume(self, connection: Connection, queue: str, remaining: int) -> Iterator[Batch]:
-        """Yield the messages that are in the queue now. Later ones wait for the next import."""
-        received: deque[Message] = deque()
-        channel = connection.channel()
-        channel.auto_decode = False  # Keep the bytes, whichever encoding the sender declares.
-        channel.basic_qos(0, min(remaining, 2 * BATCH_SIZE), False)
-        channel.basic_consume(queue, callback=received.append)
-        while remaining:
-            messages: list[Message] = []
-            size = 0
-            try:
-                while remaining and len(messages) < BATCH_SIZE and size < BATCH_BYTES:
-                    while not received:
-                        connection.drain_events(timeout=IDLE_SECONDS)
-                    messages.append(received.popleft())
-                    size += len(messages[-1].body)
-                    remaining -= 1
-            except TimeoutError:
-                remaining = 0
-            if messages:
-                yield Batch(
-                    messages=[self._convert(queue, message) for message in messages],
-                    acknowledge=partial(channel.basic_ack, messages[-1].delivery_tag, multiple=True),
-                )
-        channel.close()
+    def _fetch_batch(self, session: _Session, backlog: _Backlog) -> Iterator[Batch]:
+        if backlog.remaining is None:
+            backlog.measure(session)
+        deliveries = self._take_batch(session, backlog)
+        unstored = list(deliveries)
 
-    def _convert(self, queue: str, message: Message) -> ImportedMessage:
-        properties = dict(message.properties)
-        headers = properties.pop("application_headers", None) or {}
-        diagnosis = diagnose(headers, queue)
-        destination = self.destinations.get(queue) or diagnosis.queue
-        reason = "Its headers do not name the queue where it failed, and no destination is configured for its queue."
-        if UNREADABLE_HEADER in headers:
+        def acknowledge() -> None:
+            unstored.clear()
+            if deliveries:
+                session.channel.basic_ack(deliveries[-1].tag, multiple=True)
+
+        messages = [self._convert(session, delivery) for delivery in deliveries]
+        warnings = _describe_risks(backlog, deliveries, messages)
+        if not (messages or warnings):
+            return
+        try:
+            yield Batch(messages=messages, acknowledge=acknowledge, warnings=warnings, is_incomplete=backlog.is_shared)
+        finally:
+            with suppress(OSError, AMQPError):
+                for delivery in unstored:  # Protect the messages that could not be stored for the second time.
+                    if delivery.is_repeat and not self._move_to_end(session, delivery):
+                        break
+
+    def _take_batch(self, session: _Session, backlog: _Backlog) -> list[_Delivery]:
+        deliveries: list[_Delivery] = []
+        size = 0
+        while backlog.remaining and len(deliveries) < BATCH_SIZE and size < BATCH_BYTES:
+            delivery = session.take(backlog.queue)
+            if delivery is None:
+                backlog.remaining = 0
+                break
+            if delivery.delivery_count in RISKY_DELIVERY_COUNTS and self._move_to_end(session, delivery):
+                continue  # Imports keep being killed. The copy has no count, and is taken last.
+            backlog.remaining -= 1
+            deliveries.append(delivery)
+            size += delivery.size
+            if delivery.is_repeat and len(deliveries) >= backlog.trial_size:
+                break
+        backlog.trial_size = min(2 * backlog.trial_size, BATCH_SIZE)
+        return deliveries
+
+    def _move_to_end(self, session: _Session, delivery: _Delivery) -> bool:
+        """Replace a message with a copy, which has no delivery count and blocks no others. Return True if done."""
+        session.ping()  # If the channel was closed, the broker has already taken the message back.
+        headers = {name: value for name, value in delivery.headers.items() if name != "x-delivery-count"}
+        headers.pop("CC", None)
+        headers[REQUEUED_HEADER] = [delivery.exchange, delivery.routing_key]
+        try:
+            self._publish(delivery.body, headers, delivery.properties, delivery.queue)
+        except (NotReady, PublishUnconfirmed, Terminal):
+            return False
+        session.channel.basic_ack(delivery.tag)
+        return True
+
+    def _convert(self, session: _Session, delivery: _Delivery) -> ImportedMessage:
+        queue, headers, properties = delivery.queue, delivery.headers, dict(delivery.properties)
+        diagnosis = diagnose(headers, queue, session.count_consumers, self.queues)
+        destination, reason = self.destinations.get(queue) or diagnosis.queue, _NO_DESTINATION
+        if wire.UNREADABLE_HEADER in headers:
             destination, reason = "", "Its AMQP properties could not be decoded."
+        if types := remove_failure_headers(properties.pop("header_types", {})):
+            properties["header_types"] = types
+        warnings: list[str] = []
+        if destination:
+            route, warnings = _plan_route(session, delivery, diagnosis, destination, queue in self.destinations)
+            properties |= route
         message_id = properties.get("message_id")
+        if is_task(headers):
+            headers = {name: value for name, value in headers.items() if name not in _ARGUMENT_HEADERS}
+            message_id = message_id or headers["id"]
         return ImportedMessage(
-            body=message.body.encode() if isinstance(message.body, str) else bytes(message.body),
-            type=get_message_type(headers) or properties.get("type") or destination or queue,
+            body=delivery.body,
+            type=get_message_type(headers) or str(properties.get("type", "")) or destination or queue,
             destination=destination or None,
             unrecoverable_reason="" if destination else reason,
             # An exchange can route copies of one message to several queues, and each copy can fail.
             identity=f"{destination or queue}/{message_id}" if message_id else None,
-            token=headers.get(TOKEN_HEADER),
+            token=get_own_token(headers, headers.get("id")),
             failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}",
-            is_first_fetch=not message.delivery_info["redelivered"],
+            is_first_fetch=not delivery.is_repeat,
             headers=headers,
             properties=properties,
             failure=diagnosis.failure,
@@ -140,83 +328,107 @@ class RabbitMQConnector(Connector):
             failed_at=diagnosis.failed_at,
             attempts=diagnosis.attempts,
             imported_from=queue,
+            warnings=warnings,
         )
 
     def redeliver(self, message: Redelivery) -> None:
         headers = remove_failure_headers(message.headers) | {TOKEN_HEADER: message.token}
-        for name in _ROUTING_HEADERS:
-            headers.pop(name, None)
-        properties = {name: value for name, value in message.properties.items() if name in _REDELIVERED_PROPERTIES}
+        headers.pop("CC", None)
+        properties = dict(message.properties)
+        diagnosis = diagnose(message.headers, "", lambda queue: int(queue == message.destination))
+        diagnosis = diagnosis if diagnosis.queue == message.destination else Diagnosis()
+        is_planned = "routing_keys" in properties
+        if not is_planned:  # The letter comes from a file or an earlier version.
+            properties |= {"routing_keys": diagnosis.routing_keys, "expiration": diagnosis.expiration}
+        keys = properties["routing_keys"]
+        if is_task(headers):
+            headers, properties["expiration"] = restart_task(headers) | _ARGUMENT_HEADERS, None
+            # Celery sends a retry to the queue that the routing key names, unless the worker restores the exchange.
+            keys = [message.destination, *keys]
+            if diagnosis.routing_keys and diagnosis.exchange and not diagnosis.exchange.startswith("celery_delayed_"):
+                headers[ROUTING_HEADER] = {"exchange": diagnosis.exchange, "routing_key": diagnosis.routing_keys[0]}
         if message.is_edited:
-            properties["message_id"] = str(message.id)
+            properties |= {"message_id": str(message.id), "user_id": None}
             headers |= {name: str(message.id) for name in _ID_HEADERS if name in headers}
+        self._publish(message.body, headers, properties, message.destination, keys, requires_keys=is_planned)
 
-        connection, channel = self._get_publishing_channel()
+    def _publish(
+        self,
+        body: bytes,
+        headers: Mapping[str, Any],
+        properties: Mapping[str, Any],
+        queue: str,
+        keys: Sequence[str] = (),
+        *,
+        requires_keys: bool = False,
+    ) -> None:
+        """Publish to one queue and wait for the confirmation. See `Connector.redeliver` for the exceptions.
+
+        The original exchange could also route a copy to queues whose consumers have already succeeded. The default
+        exchange routes by the BCC header as well as by the routing key, so the message can keep its own keys. The
+        consumer sees the first, and a dead-letter exchange routes by all of them.
+        """
+        user = properties.get("user_id")
+        if user is not None and user in self._refused_users:
+            properties = {**properties, "user_id": None}
+        session, usable_keys = self._prepare_session(keys, queue)
         returned: list[object] = []
-        channel.events["basic_return"] = {lambda *reply: returned.append(reply)}
-        timeout = conf().transport_timeout_seconds
+        session.channel.events["basic_return"] = {lambda *reply: returned.append(reply)}
         try:
-            # The original exchange could also route a copy to queues whose consumers have already succeeded.
-            channel.basic_publish(
-                Message(message.body, application_headers=headers, delivery_mode=2, **properties),
-                exchange="",
-                routing_key=message.destination,
-                mandatory=True,
-                timeout=timeout,
+            if requires_keys and (taken := set(keys) - set(usable_keys)):
+                raise Terminal(
+                    f'The queue "{min(taken)}" would get a copy, because it has the name of the routing key.'
+                )
+            routing_key, *other_keys = dict.fromkeys([*usable_keys, queue])
+            headers = {name: value for name, value in headers.items() if name != "BCC"}
+            encoded = _encode(session, headers | ({"BCC": other_keys} if other_keys else {}), properties, queue)
+            timeout = conf().transport_timeout_seconds
+            session.channel.basic_publish(
+                Message(body, encoded=encoded), exchange="", routing_key=routing_key, mandatory=True, timeout=timeout
             )
         except BaseException as error:
-            disconnect(connection)  # A late confirmation would be mistaken for that of the next message.
+            disconnect(session.connection)  # A late confirmation would be mistaken for that of the next message.
+            if isinstance(error, ChannelError) and properties.get("user_id") is not None and "user_id" in str(error):
+                self._refused_users.add(user)  # Only a user with the impersonator tag can name another.
+                return self._publish(body, headers, properties, queue, keys, requires_keys=requires_keys)
+            # These concern one message or queue. `NotReady` would suspend the redeliveries to every queue.
             if isinstance(error, MessageNacked):
-                raise NotReady(f'RabbitMQ is not accepting messages for "{message.destination}".') from error
-            if isinstance(error, OSError | AMQPError) and not isinstance(error, ChannelError):
+                raise Terminal(f'RabbitMQ refused the message. The queue "{queue}" is full or unavailable.') from error
+            if isinstance(error, ChannelError):
+                raise Terminal(f"RabbitMQ refused the message: {error}") from error
+            if isinstance(error, OSError | AMQPError):
                 raise PublishUnconfirmed(f"RabbitMQ did not confirm the message: {error}") from error
             raise
-        self._idle_channels[os.getpid()].append((connection, channel))
+        self._idle_sessions[os.getpid()].append(session)
         if returned:
-            raise Terminal(f'There is no queue "{message.destination}" on RabbitMQ.')
+            raise Terminal(f'There is no queue "{queue}" on RabbitMQ.')
+        return None
 
     def close(self) -> None:
-        for connection, _channel in self._idle_channels.pop(os.getpid(), ()):
-            disconnect(connection)
+        for session in self._idle_sessions.pop(os.getpid(), ()):
+            disconnect(session.connection)
 
-    def _get_publishing_channel(self) -> tuple[Connection, Any]:
-        """Return a channel that has just completed a round trip, so that a failure here means nothing was sent."""
+    def _prepare_session(self, keys: Sequence[str], queue: str) -> tuple[_Session, list[str]]:
+        """Return a session that has just completed a round trip, and the usable keys. Nothing has been sent yet."""
         with suppress(IndexError):
-            connection, channel = self._idle_channels[os.getpid()].pop()
+            session = self._idle_sessions[os.getpid()].pop()
             try:
-                channel.basic_qos(0, 0, False)  # AMQP has no ping. This request changes nothing.
-                return connection, channel
+                session.ping()
+                return session, session.find_usable_keys(keys, queue)
             except (OSError, AMQPError):
-                disconnect(connection)
-        connection = self._create_connection()
+                disconnect(session.connection)
+        session = self._connect(NotReady)
         try:
-            return connection, open_channel(connection)
+            return session, session.find_usable_keys(keys, queue)
         except (OSError, AMQPError) as error:
-            disconnect(connection)
+            disconnect(session.connection)
             raise NotReady(self._describe_error(error)) from error
 
-    @contextmanager
-    def _connect(self) -> Iterator[Connection]:
-        connection = self._create_connection()
+    def _connect(self, error_class: type[Exception] = ConnectorError) -> _Session:
         try:
-            open_channel(connection)
-            yield connection
+            return _Session(self.url, self.ssl)
         except (OSError, AMQPError) as error:
-            disconnect(connection)
-            raise ConnectorError(self._describe_error(error)) from error
-        finally:
-            try:
-                connection.release()  # A clean shutdown makes the broker process pending acknowledgements.
-            except (OSError, AMQPError):
-                disconnect(connection)
-
-    def _create_connection(self) -> Connection:
-        connection = create_connection(self.url)
-        connection.transport_options = {**(connection.transport_options or {}), "frame_handler": _create_frame_handler}
-        if urlsplit(self.url).scheme == "amqps":
-            # kombu does not verify the server's certificate by default.
-            connection.ssl = {"cert_reqs": CERT_REQUIRED, "server_hostname": connection.hostname, **self.ssl}
-        return connection
+            raise error_class(self._describe_error(error)) from error
 
     def _describe_error(self, error: Exception) -> str:
         address = urlsplit(self.url).netloc.rpartition("@")[2]
@@ -224,33 +436,77 @@ class RabbitMQConnector(Connector):
             return f"RabbitMQ at {address} denied access. Check the user, password and virtual host. ({error})"
         return f"The connection to RabbitMQ at {address} failed: {error}"
 
+    def _describe_queue_error(self, queue: str, error: Exception) -> str:
+        if isinstance(error, NotFound):
+            return f'The queue "{queue}" does not exist or is unavailable.'
+        if isinstance(error, AMQPNotImplementedError):
+            return f'"{queue}" is a stream, which cannot be imported. Use a classic or quorum queue. ({error})'
+        if isinstance(error, ChannelError):
+            return f'The queue "{queue}" cannot be read: {error}.'
+        return self._describe_error(error)
 
-def _count_messages(connection: Connection, queue: str) -> int:
-    channel = connection.channel()  # A failed declaration closes its channel.
+
+def _plan_route(
+    session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str, is_configured: bool
+) -> tuple[dict[str, Any], list[str]]:
+    """Return the properties that route a recovery as the message was routed, and any warnings about it."""
+    warnings = []
+    if diagnosis.doubt and not is_configured:
+        warnings.append(diagnosis.doubt)
+    if diagnosis.queue not in ("", destination):
+        if not diagnosis.doubt:
+            warnings.append(f'It failed in "{diagnosis.queue}", but the configured destination is "{destination}".')
+        diagnosis = replace(diagnosis, routing_keys=(), expiration=None)
+
+    keys = diagnosis.routing_keys
+    if not keys and delivery.exchange:
+        keys = [delivery.routing_key]  # Most consumers that move a message keep its key, as an alternate exchange does.
+    usable_keys = session.find_usable_keys(keys, destination)
+    # A dead-letter routing key replaces the message's own. Spring only adds a prefix to it.
+    is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_name
+    risk = "If it fails again, it may not return to the dead-letter queue."
+    if is_routed_by_key and not diagnosis.routing_keys:
+        warnings.append(f"Its original routing key was not recorded. {risk}")
+    elif is_routed_by_key and (taken := set(keys) - set(usable_keys)):
+        warnings.append(f'It is sent without the routing key "{min(taken)}", because a queue has that name. {risk}')
+
+    route: dict[str, Any] = {"routing_keys": usable_keys}
+    if "expiration" in delivery.properties and not is_task(delivery.headers):
+        warnings.append(f'It can expire in "{destination}", and is then lost unless that queue dead-letters it.')
+    elif diagnosis.expiration:
+        route["expiration"] = diagnosis.expiration
+    return route, warnings
+
+
+def _describe_risks(
+    backlog: _Backlog, deliveries: Sequence[_Delivery], messages: Sequence[ImportedMessage]
+) -> list[str]:
+    """Return the warnings about a queue for the Sources page."""
+    queue, warnings = backlog.queue, []
+    if backlog.is_shared:
+        warnings.append(f'"{queue}" has another consumer. The messages that it takes are not imported.')
+    if any(0 < delivery.delivery_count < RISKY_DELIVERY_COUNTS.stop for delivery in deliveries):
+        warnings.append(
+            f'"{queue}" counts deliveries, including those to an interrupted import. Remove its delivery limit, '
+            "at which RabbitMQ discards a message. RabbitMQ 4 sets a limit of 20 by default."
+        )
+    if any(not (message.is_first_fetch or message.identity) for message in messages):
+        warnings.append(
+            f'"{queue}" has redelivered messages that have no message_id. If an import was interrupted after storing '
+            "them, they now have two letters."
+        )
+    return warnings
+
+
+def _encode(session: _Session, headers: Mapping[str, Any], properties: Mapping[str, Any], queue: str) -> bytes:
+    """Encode the properties. Refuse those for which the broker would close the connection, as if it had failed."""
+    if len(queue.encode()) > MAX_NAME_BYTES:
+        raise Terminal(f"The name of the queue exceeds the AMQP limit of {MAX_NAME_BYTES} bytes.")
     try:
-        count: int = channel.queue_declare(queue, passive=True).message_count
-    except NotFound as error:
-        raise ConnectorError(f'The queue "{queue}" does not exist or is unavailable.') from error
-    channel.close()
-    return count
-
-
-def _create_frame_handler(connection: Any, callback: Any) -> Callable[[Any], Any]:
-    """Return py-amqp's frame handler, changed to keep undecodable properties as bytes.
-
-    Otherwise one message with, for example, a timestamp header in milliseconds would block its queue for ever.
-    """
-    handle_frame = frame_handler(connection, callback)
-
-    def handle_or_replace(frame: tuple[int, int, bytes]) -> Any:
-        frame_type, channel, payload = frame
-        try:
-            return handle_frame(frame)
-        except Exception:
-            if frame_type != 2:
-                raise
-            # AMQP 0-9-1, 4.2.6.1: a content header has 12 fixed bytes, then flags. Flag 0x2000 is the header table.
-            properties = dumps("BF", [0x2000, {UNREADABLE_HEADER: payload[12:]}])
-            return handle_frame((frame_type, channel, payload[:12] + properties))
-
-    return handle_or_replace
+        encoded = wire.encode_properties(headers, properties)
+    except wire.ENCODING_ERRORS as error:
+        raise Terminal(f"A header or property cannot be sent over AMQP: {error}") from error
+    limit = session.channel.connection.frame_max - 20
+    if len(encoded) > limit:
+        raise Terminal(f"The headers have {len(encoded):,} bytes, and RabbitMQ's limit is {limit:,}.")
+    return encoded

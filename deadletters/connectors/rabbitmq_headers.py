@@ -1,8 +1,9 @@
 """Read the error and the original queue from the headers that RabbitMQ and messaging frameworks write."""
 
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -18,39 +19,76 @@ _REASONS = {
     "expired": "The message expired",
     "maxlen": "The message was dropped to keep to the length limit",
 }
+_CONSUMER_REASONS = ("rejected", "delivery_limit")
+_DELAY_QUEUE_NAME = re.compile("retry|retries|delay|wait|backoff", re.IGNORECASE)
 _FAILURE_PREFIXES = (
-    *("x-first-death-", "x-last-death-", "x-exception-", "x-original-", "MT-Fault-"),
-    *("NServiceBus.ExceptionInfo.", "NServiceBus.Retries"),
+    "x-first-death-",
+    "x-last-death-",
+    "MT-Fault-",
+    "NServiceBus.ExceptionInfo.",
+    "NServiceBus.Retries",
 )
 _FAILURE_HEADERS = {
     *("x-death", "x-delivery-count", "x-acquired-count", "MT-Reason", "MT-Redelivery-Count"),
     *("NServiceBus.FailedQ", "NServiceBus.TimeOfFailure"),
+    *("x-exception-message", "x-exception-stacktrace", "x-original-exchange", "x-original-routingKey"),
 }
+
+CountConsumers = Callable[[str], int | None]
+"""Returns the number of consumers of a queue, or None if there is no such queue."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Diagnosis:
-    """The failure that a message's headers describe. `queue` is where it failed, or "" if they do not say."""
+    """The failure that a message's headers describe.
+
+    Attributes:
+        queue: Where the message failed, or "" if the headers do not say.
+        doubt: A warning for the operator, if `queue` may be wrong.
+        exchange: The exchange through which the message reached that queue, if known.
+        routing_keys: The key with which the message reached that queue, then its CC keys. Empty if they are unknown.
+        expiration: The `expiration` property that RabbitMQ removed when it dead-lettered the message.
+        is_moved_by_name: The consumer's framework moves a failed message to a fixed queue, whatever its routing key.
+    """
 
     failure: Failure | None = None
     queue: str = ""
+    doubt: str = ""
+    exchange: str = ""
+    routing_keys: Sequence[str] = ()
+    expiration: str | None = None
+    is_moved_by_name: bool = False
     failed_at: datetime | None = None
     attempts: int = 0
     reason: FailureReason = FailureReason.BROKER_DEAD_LETTER
 
 
-def diagnose(headers: Mapping[str, Any], dead_letter_queue: str) -> Diagnosis:
-    """Describe a failure. Never raises.
+def diagnose(
+    headers: Mapping[str, Any], dead_letter_queue: str, count_consumers: CountConsumers, others: Collection[str] = ()
+) -> Diagnosis:
+    """Describe a failure, whatever the headers contain.
 
     A framework's headers take precedence, because its retry queues can leave an unrelated `x-death` behind.
+
+    Args:
+        headers: The headers of the message.
+        dead_letter_queue: Where the message was found.
+        count_consumers: Tells a queue that is worked on from one that only delays messages.
+        others: Other dead-letter queues. A message can pass through them, but does not fail there.
     """
     if "MT-Reason" in headers or "MT-Fault-ExceptionType" in headers:
         return _read_masstransit(headers, dead_letter_queue)
     if "NServiceBus.FailedQ" in headers:
         return _read_nservicebus(headers)
+    entries = headers.get("x-death")
+    deaths = [
+        entry
+        for entry in (entries if isinstance(entries, list) else [])
+        if isinstance(entry, Mapping) and _get_text(entry, "queue") not in (dead_letter_queue, *others)
+    ]
     if "x-exception-stacktrace" in headers or "x-exception-message" in headers:
-        return _read_spring(headers)
-    return _read_x_death(headers)
+        return _read_spring(headers, deaths, count_consumers)
+    return _read_deaths(deaths, count_consumers)
 
 
 def get_message_type(headers: Mapping[str, Any]) -> str:
@@ -68,18 +106,50 @@ def remove_failure_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _read_x_death(headers: Mapping[str, Any]) -> Diagnosis:
-    entries = headers.get("x-death")
-    entries = [entry for entry in entries if isinstance(entry, Mapping)] if isinstance(entries, list) else []
-    if not entries:
+def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountConsumers) -> Diagnosis:
+    """Read `x-death`, whose newest entry is first.
+
+    Messages expire in the queues that delay retries, too. A consumer that gives up and publishes such a message to the
+    dead-letter queue itself copies that entry, and nothing records the queue that it consumed from.
+    """
+    if not deaths:
         return Diagnosis()
-    # The newest entry is first. In a retry loop, the entries for expiry belong to the queues that delay the retries.
-    entry = next((entry for entry in entries if entry.get("reason") != "expired"), entries[0])
-    queue, reason, count = _get_text(entry, "queue"), _get_text(entry, "reason"), entry.get("count")
+    latest = _read_death(deaths[0])
+    if deaths[0].get("reason") in _CONSUMER_REASONS or count_consumers(latest.queue):
+        return latest
+    if earlier := _read_earlier_failure(deaths):
+        return earlier
+    if deaths[0].get("reason") != "expired":
+        return latest
+    # Only a consumer can send a message through the same queue twice: RabbitMQ would drop it as a cycle.
+    if latest.attempts > 1 or _DELAY_QUEUE_NAME.search(latest.queue):
+        return Diagnosis(failure=Failure(message=f"The message was dead-lettered after a delay in {latest.queue}."))
+    doubt = (
+        f'It expired in "{latest.queue}", which had no consumers at the time of the import. If that queue only delays '
+        "retries, the message failed in another queue, and recovery may not reach it."
+    )
+    return replace(latest, doubt=doubt)
+
+
+def _read_earlier_failure(deaths: Sequence[Mapping[str, Any]]) -> Diagnosis | None:
+    for entry in deaths:
+        if entry.get("reason") in _CONSUMER_REASONS:
+            diagnosis = _read_death(entry)
+            doubt = f'It failed in "{diagnosis.queue}", but has moved since. It may have failed last in another queue.'
+            return replace(diagnosis, doubt=doubt)
+    return None
+
+
+def _read_death(entry: Mapping[str, Any]) -> Diagnosis:
+    queue, reason = _get_text(entry, "queue"), _get_text(entry, "reason")
+    count, keys = entry.get("count"), entry.get("routing-keys")
     summary = _REASONS.get(reason, f"The message was dead-lettered ({reason})")
     return Diagnosis(
         failure=Failure(message=f"{summary} in the queue {queue}.", detail={CUSTOM_KEY: f"rabbitmq {reason} {queue}"}),
         queue=queue,
+        exchange=_get_text(entry, "exchange"),
+        routing_keys=keys if isinstance(keys, list) and all(isinstance(key, str) for key in keys) else (),
+        expiration=_get_text(entry, "original-expiration") or None,
         failed_at=_parse_time(entry.get("time")),
         attempts=count if isinstance(count, int) else 0,
         reason=FailureReason.POISON_REDELIVERY_LOOP if reason == "delivery_limit" else FailureReason.BROKER_DEAD_LETTER,
@@ -97,6 +167,7 @@ def _read_masstransit(headers: Mapping[str, Any], dead_letter_queue: str) -> Dia
     return Diagnosis(
         failure=failure or Failure(message=f"MassTransit moved the message: {_get_text(headers, 'MT-Reason')}."),
         queue=queue,
+        is_moved_by_name=True,
         failed_at=_parse_time(headers.get("MT-Fault-Timestamp")),
         attempts=retries + 1 if isinstance(retries, int) else 0,
     )
@@ -111,18 +182,22 @@ def _read_nservicebus(headers: Mapping[str, Any]) -> Diagnosis:
     return Diagnosis(
         failure=_build_failure(headers, f"{prefix}ExceptionType", f"{prefix}Message", f"{prefix}StackTrace"),
         queue=_get_text(headers, "NServiceBus.FailedQ"),
+        is_moved_by_name=True,
         failed_at=failed_at,
     )
 
 
-def _read_spring(headers: Mapping[str, Any]) -> Diagnosis:
-    # Spring records the exchange and routing key. They identify the queue only if the exchange is the default one.
-    is_direct = headers.get("x-original-exchange") == ""
+def _read_spring(
+    headers: Mapping[str, Any], deaths: Sequence[Mapping[str, Any]], count_consumers: CountConsumers
+) -> Diagnosis:
     text = _get_text(headers, "x-exception-stacktrace") or _get_text(headers, "x-exception-message")
-    return Diagnosis(
-        failure=Failure.from_stored(text, None),
-        queue=_get_text(headers, "x-original-routingKey") if is_direct else _read_x_death(headers).queue,
-    )
+    key = headers.get("x-original-routingKey")
+    diagnosis = Diagnosis(failure=Failure.from_stored(text, None), routing_keys=[key] if isinstance(key, str) else ())
+    # Spring records the exchange and routing key. They identify the queue only if the exchange is the default one.
+    if headers.get("x-original-exchange") == "" and isinstance(key, str) and count_consumers(key) is not None:
+        return replace(diagnosis, queue=key)
+    earlier = _read_earlier_failure(deaths) or Diagnosis()
+    return replace(diagnosis, queue=earlier.queue, doubt=earlier.doubt)
 
 
 def _build_failure(headers: Mapping[str, Any], type_name: str, message_name: str, trace_name: str) -> Failure | None:

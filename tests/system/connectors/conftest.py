@@ -50,8 +50,8 @@ def rabbit(rabbitmq_url: str, connect: Any) -> Iterator[RabbitMQSource]:
 
 
 @pytest.fixture
-def rabbit_quorum(rabbitmq_url: str, connect: Any) -> Iterator[RabbitMQSource]:
-    yield from _use(RabbitMQSource(rabbitmq_url, "quorum"), connect)
+def rabbit_quorum(rabbitmq4_url: str, connect: Any) -> Iterator[RabbitMQSource]:
+    yield from _use(RabbitMQSource(rabbitmq4_url, "quorum"), connect)
 
 
 @pytest.fixture

@@ -1,177 +1,666 @@
-"""The RabbitMQ connector, against a real server. `test_contract.py` covers the guarantees that all connectors share."""
+"""The RabbitMQ connector on versions 3 and 4. `test_contract.py` covers the guarantees that all connectors share."""
 
 import json
 import os
-from datetime import datetime
-from decimal import Decimal
-from itertools import cycle, islice
+from contextlib import closing, contextmanager
+from hashlib import md5
+from importlib import import_module
+from uuid import uuid4
 
-import amqp
 import pytest
+import trustme
 from amqp import Message
+from django.db import OperationalError, connection
+from kombu import Connection
 
-from deadletters.connectors import TOKEN_HEADER, ConnectorError
-from deadletters.connectors.rabbitmq import BATCH_SIZE
+from deadletters.connectors import TOKEN_HEADER, ConnectorError, rabbitmq, rabbitmq_wire
+from deadletters.connectors.celery.messages import ROUTING_HEADER, get_own_token
+from deadletters.connectors.importer import run_import
+from deadletters.connectors.registry import get_connector
 from deadletters.letters.services import edit
-from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
+from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
 from queues.core.outcomes import FailureReason
 from queues.testing import drain
-from tests.support.connector_process import IMPORT_STEPS, run_until_killed
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
-from tests.support.workers import database_url, eventually
+from tests.support.rabbitmq import FIELDS, Topology, encode_table
+from tests.support.workers import eventually
+from tests.system.worker.cluster import start_cluster
 
 pytestmark = pytest.mark.slow
 
-
-def park(rabbit, *messages):
-    """Publish straight to the dead-letter queue, as frameworks do."""
-    for message in messages:
-        rabbit.channel.basic_publish(message, routing_key=rabbit.dead_letter_queue)
-    eventually(lambda: rabbit.count_unacknowledged() == len(messages), "the messages are queued")
+KEY = "order.created"
+everywhere = pytest.mark.parametrize("broker", ["3-classic", "3-quorum", "4-classic", "4-quorum"], indirect=True)
+on_both_versions = pytest.mark.parametrize("broker", ["3-classic", "4-quorum"], indirect=True)
+on_quorum_queues = pytest.mark.parametrize("broker", ["3-quorum", "4-quorum"], indirect=True)
 
 
-@pytest.mark.skipif(amqp.VERSION < (5, 4), reason="deadletters.W005")
-def test_properties_and_typed_headers_survive_redelivery(rabbit, lea):
-    headers = {
-        "text": "é\x00",
-        "bytes": b"\xff",
-        "numbers": [1, -(2**40), 1.5, Decimal("1.5"), True, None],
-        "table": {"at": datetime.fromisoformat("2030-01-02T03:04:05")},
-    }
-    properties = {
-        "content_type": "text/plain",
-        "content_encoding": "latin-1",
-        "priority": 3,
-        "correlation_id": "c",
-        "reply_to": "r",
-        "message_id": "m",
-        "timestamp": 1_900_000_000,
-        "type": "shop.Charge",
-        "app_id": "shop",
-    }
-    rabbit.reject([Message(b"\xe9", application_headers=headers, user_id="guest", **properties)])
+@pytest.fixture
+def broker(request, connect):
+    """An empty topology, by default of quorum queues on RabbitMQ 4, whose `dlq` the connector imports."""
+    version, queue_type = getattr(request, "param", "4-quorum").split("-")
+    node = request.getfixturevalue(f"rabbitmq{version}")
+    with closing(Topology(node.url, queue_type)) as topology:
+        topology.node = node
+        connect(topology)
+        yield topology
 
+
+def import_letter(broker):
+    broker.wait_for(1)
     (letter,) = import_from_source()
+    return letter
+
+
+def fail(broker, body=b"x", headers=None, **properties):
+    broker.publish("", broker.work, body, headers, **properties)
+    broker.reject(broker.work)
+
+
+def get_warnings(letter):
+    return letter.origin.get("warnings", [])
+
+
+def declare_shop(broker, **arguments):
+    """Declare `work` and a sibling on one topic exchange, and return that exchange."""
+    shop = broker.exchange("shop", "topic")
+    broker.queue("work", (shop, "order.*"), **arguments)
+    broker.queue("sibling", (shop, "#"), queue_type="classic")
+    return shop
+
+
+def assert_fails_again(broker, lea, letter, cause_failure):
+    """Recover the letter. Only its queue may get the message, whose second failure must reopen the letter."""
+    assert letter.destination == broker.work
+    broker.channel.queue_purge(broker.name("sibling"))
     recover_and_drain(letter, lea)
 
-    (message,) = rabbit.consume(rabbit.queue)
-    token = message.headers[TOKEN_HEADER]
-    expected = {**properties, "delivery_mode": 2, "application_headers": {**headers, TOKEN_HEADER: token}}
-    assert (message.body, message.properties) == (b"\xe9", expected)
-    assert (letter.message_type, letter.destination, letter.attempts_when_dlq) == ("shop.Charge", rabbit.queue, 1)
+    cause_failure()
+
+    returned = import_letter(broker)
+    assert (returned.pk, returned.occurrence_count) == (letter.pk, 2)
+    assert returned.recovery_status == RecoveryStatus.PENDING
+    assert broker.count(broker.name("sibling")) == 0
 
 
-def test_redelivery_reaches_only_the_queue_where_the_message_failed(rabbit, lea):
-    rabbit.reject([Message(b"", application_headers={"CC": [rabbit.sibling_queue]})])
-    rabbit.channel.queue_bind(rabbit.sibling_queue, rabbit.queue)
+# Routing
 
+
+@everywhere
+@pytest.mark.parametrize(
+    ("kind", "binding", "routing_key"),
+    [
+        ("direct", (KEY,), None),
+        ("direct", ("dead",), "dead"),
+        ("direct", ("copied",), None),
+        ("topic", ("order.#",), None),
+        ("fanout", ("",), None),
+        ("headers", ("", {"x-match": "all", "tenant": "acme"}), None),
+        ("default", None, None),
+    ],
+    ids=["own key", "fixed key", "CC key", "topic", "fanout", "headers", "default exchange"],
+)
+def test_recovery_keeps_its_routing_key_reaches_one_queue_and_returns(broker, lea, kind, binding, routing_key):
+    if binding:
+        exchange = broker.exchange("dlx", kind)
+        broker.queue("dlq", (exchange, *binding))
+    else:
+        exchange, routing_key = "", broker.queue("dlq")
+    fixed_key = {"dead_letter_routing_key": routing_key} if routing_key else {}
+    shop = declare_shop(broker, dead_letter_exchange=exchange, **fixed_key)
+    broker.publish(shop, KEY, headers={"tenant": "acme", "CC": ["copied"], "BCC": ["hidden"]})
+    broker.reject(broker.work)
+
+    def reject():
+        message = broker.reject(broker.work)
+        assert message.delivery_info["routing_key"] == KEY
+        assert message.headers.keys() - {"x-delivery-count"} == {"tenant", TOKEN_HEADER}
+
+    letter = import_letter(broker)
+    assert get_warnings(letter) == []
+    assert_fails_again(broker, lea, letter, reject)
+
+
+@everywhere
+@pytest.mark.parametrize("reason", ["queue TTL", "message TTL", "length limit"])
+def test_message_that_the_broker_drops_returns_when_it_is_dropped_again(broker, lea, reason):
+    exchange = broker.exchange("dlx", "direct")
+    broker.queue("dlq", (exchange, KEY))
+    limit = {"queue TTL": {"message_ttl": 1}, "length limit": {"max_length_bytes": 1}}.get(reason, {})
+    shop = declare_shop(broker, dead_letter_exchange=exchange, **limit)
+    broker.publish(shop, KEY, b"long", expiration="1" if reason == "message TTL" else None)
+
+    letter = import_letter(broker)
+    assert bool(get_warnings(letter)) == (reason != "length limit")  # Without consumers, it may be a delay queue.
+    assert_fails_again(broker, lea, letter, lambda: None)
+
+
+@on_quorum_queues
+@pytest.mark.parametrize("strategy", ["at-most-once", "at-least-once"])
+def test_message_that_reaches_the_delivery_limit_returns(broker, lea, strategy):
+    exchange = broker.exchange("dlx", "direct")
+    broker.queue("dlq", (exchange, KEY))
+    arguments = {"dead_letter_strategy": strategy, "overflow": "reject-publish", "delivery_limit": 1}
+    broker.publish(declare_shop(broker, dead_letter_exchange=exchange, **arguments), KEY)
+
+    def requeue_twice():
+        for _ in range(2):
+            broker.reject(broker.work, requeue=True)
+
+    requeue_twice()
+    letter = import_letter(broker)
+    assert (letter.failure_reason, get_warnings(letter)) == (FailureReason.POISON_REDELIVERY_LOOP, [])
+    assert_fails_again(broker, lea, letter, requeue_twice)
+
+
+@on_both_versions
+def test_queues_that_share_a_dead_letter_queue_by_policy_get_their_own_copies_back(broker, lea):
+    exchange = broker.exchange("dlx", "topic")
+    policy = json.dumps({"dead-letter-exchange": exchange})
+    broker.node.control("set_policy", broker.prefix, f"^{broker.prefix}.(work|sibling)", policy, "--apply-to", "queues")
+    broker.queue("dlq", (exchange, "order.*"))
+    broker.publish(declare_shop(broker), KEY, message_id="m")
+
+    for count in (1, 2):
+        for queue in (broker.work, broker.name("sibling")):
+            broker.reject(queue)
+            assert broker.count(queue) == 0
+        broker.wait_for(2)
+        assert [letter.occurrence_count for letter in import_from_source()] == [count, count]
+        recover_all(lea)
+        drain("wh_outbox")
+
+
+@on_both_versions
+@pytest.mark.parametrize("has_fixed_key", [False, True])
+def test_routing_key_that_names_another_queue_is_replaced_with_a_warning_if_it_matters(broker, lea, has_fixed_key):
+    key, exchange = broker.name("sibling"), broker.exchange("dlx", "direct")
+    broker.queue("dlq", (exchange, key), (exchange, "dead"))
+    fixed_key = {"dead_letter_routing_key": "dead"} if has_fixed_key else {}
+    shop = declare_shop(broker, dead_letter_exchange=exchange, **fixed_key)
+    broker.channel.queue_bind(broker.work, shop, key)
+    broker.publish(shop, key)
+    broker.take(key)
+    broker.reject(broker.work)
+
+    letter = recover_and_drain(import_letter(broker), lea)
+
+    assert bool(get_warnings(letter)) != has_fixed_key
+    assert (broker.take(broker.work).delivery_info["routing_key"], broker.count(key)) == (broker.work, 0)
+
+
+def test_nothing_is_sent_if_a_new_queue_has_the_name_of_the_routing_key(broker, lea):
+    broker.declare_simple()
+    broker.publish("", broker.name("new"), headers={"BCC": [broker.work]})
+    broker.reject(broker.work)
+    letter = import_letter(broker)
+    queue = broker.queue("new")
+
+    assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.PENDING
+    assert (broker.count(queue), broker.count(broker.work)) == (0, 0)
+
+
+def declare_retry_loop(broker):
+    """Declare a delay queue that takes what `work` rejects, and returns it through the exchange with the same key."""
+    retries = broker.exchange("retries", "direct")
+    shop = declare_shop(broker, dead_letter_exchange=retries)
+    broker.queue("retry", (retries, KEY), message_ttl=1, dead_letter_exchange=shop)
+    broker.queue("dlq")
+    return shop, retries
+
+
+def park(broker, exchange="", key=None, **headers):
+    """Take a message from `work` and publish it to the dead-letter queue, as a consumer that gives up does."""
+    message = broker.take(broker.work)
+    key = broker.dlq if key is None else key.format(**message.delivery_info)
+    broker.publish(exchange, key, message.body, {**(message.headers or {}), **headers})
+
+
+@everywhere
+def test_message_from_a_retry_loop_goes_to_the_queue_that_rejected_it(broker, lea):
+    shop, _ = declare_retry_loop(broker)
+    broker.publish(shop, KEY)
+
+    def retry_and_park():
+        broker.reject(broker.work)
+        park(broker)
+        broker.take(broker.name("sibling"))  # The loop's own copy.
+
+    retry_and_park()
+    letter = import_letter(broker)
+    assert get_warnings(letter)
+    assert_fails_again(broker, lea, letter, retry_and_park)
+
+
+@everywhere
+def test_delay_queue_is_never_the_destination(broker):
+    _, retries = declare_retry_loop(broker)
+    broker.publish(retries, KEY)
+    park(broker)
+
+    letter = import_letter(broker)
+
+    assert (letter.destination, bool(letter.unrecoverable_reason)) == (None, True)
+
+
+@on_both_versions
+@pytest.mark.parametrize("consumer", ["Spring", "MassTransit", "NServiceBus", "own key", "own queue"])
+def test_message_that_its_consumer_moves_returns(broker, connect, lea, consumer):
+    errors = broker.exchange("errors", "direct")
+    broker.queue("dlq", (errors, f"error.{KEY}"), (errors, KEY))
+    broker.publish(declare_shop(broker), KEY)
+    if consumer not in ("MassTransit", "NServiceBus"):
+        connect(broker, destinations={broker.dlq: broker.work})
+    stale = {"x-death": [{"queue": "unrelated.retry", "reason": "expired", "count": 1}]}
+    spring = {"x-exception-message": "No", "x-original-exchange": "shop", "x-original-routingKey": KEY}
+    exchange, key, headers = {
+        "Spring": (errors, "error.{routing_key}", spring),
+        "MassTransit": (errors, "{routing_key}", {"MT-Reason": "fault", "MT-Fault-InputAddress": f"/{broker.work}"}),
+        "NServiceBus": ("", None, {"NServiceBus.FailedQ": broker.work}),
+        "own key": (errors, "{routing_key}", {}),
+        "own queue": ("", None, {}),
+    }[consumer]
+    park(broker, exchange, key, **headers, **stale)
+
+    letter = import_letter(broker)
+    assert bool(get_warnings(letter)) == (consumer == "own key")
+    assert_fails_again(broker, lea, letter, lambda: park(broker, exchange, key, **headers))
+
+
+@on_both_versions
+def test_message_from_an_alternate_exchange_needs_a_configured_destination(broker, connect, lea):
+    alternate = broker.exchange("unrouted", "fanout")
+    shop = broker.exchange("shop", "direct", **{"alternate-exchange": alternate})
+    broker.queue("dlq", (alternate, ""))
+    broker.queue("work")
+    broker.publish(shop, KEY)
+    assert import_letter(broker).unrecoverable_reason
+
+    connect(broker, destinations={broker.dlq: broker.work})
+    broker.publish(shop, KEY)
+    letter = recover_and_drain(import_from_source()[1], lea)
+
+    assert get_warnings(letter)
+    assert broker.take(broker.work).delivery_info["routing_key"] == KEY
+
+
+def test_configured_destination_that_contradicts_the_broker_gets_a_warning(broker, connect):
+    broker.declare_simple()
+    connect(broker, destinations={broker.dlq: "other"})
+    fail(broker)
+
+    assert broker.work in get_warnings(import_letter(broker))[0]
+
+
+def test_letter_of_an_earlier_version_gets_a_warning_and_keeps_its_routing_key(broker, lea):
+    exchange = broker.exchange("dlx", "direct")
+    broker.queue("dlq", (exchange, KEY))
+    broker.publish(declare_shop(broker, dead_letter_exchange=exchange), KEY)
+    broker.reject(broker.work)
+    letter = import_letter(broker)
+    with connection.cursor() as cursor:
+        cursor.execute("UPDATE wh_dead_letters SET metadata = metadata #- '{properties,routing_keys}'")
+        cursor.execute(import_module("deadletters.migrations.0009_warn_about_rabbitmq_routes").WARN_SQL)
+    letter.refresh_from_db()
+
+    assert get_warnings(letter)
+    assert_fails_again(broker, lea, letter, lambda: broker.reject(broker.work))
+
+
+# Content
+
+
+@on_both_versions
+def test_properties_and_field_types_survive_redelivery(broker, lea):
+    broker.declare_simple()
+    # The flags name every property. The correlation ID is not UTF-8.
+    before = b"\xff\xfc\x0atext/plain\x07latin-1"
+    after = b"\x01\x03\x02\xff\xfe\x01r\x0560000\x01m" + bytes(7) + b"\x09\x06Charge\x05guest\x04shop\x01c"
+    framing = {"frame_handler": rabbitmq_wire.create_frame_handler, "frame_writer": rabbitmq_wire.create_frame_writer}
+    with Connection(broker.url, transport_options=framing) as raw:
+        channel = raw.channel()
+        channel.basic_publish(Message(b"\xe9", encoded=before + encode_table(FIELDS) + after), routing_key=broker.work)
+        channel.basic_reject(eventually(lambda: channel.basic_get(broker.work), "it is queued").delivery_tag, False)
+
+        letter = recover_and_drain(import_letter(broker), lea)
+
+        message = channel.basic_get(broker.work, no_ack=True)
+    assert (message.body, letter.message_type, letter.attempts_when_dlq) == (b"\xe9", "Charge", 1)
+    assert message.encoded.startswith(before)
+    assert message.encoded.endswith(after)
+    assert [name for name, field in FIELDS.items() if encode_table({name: field})[4:] not in message.encoded] == []
+    assert rabbitmq_wire.decode_properties(message.encoded)[0].keys() == {*FIELDS, TOKEN_HEADER}
+
+
+def test_malformed_messages_do_not_block_the_queue(broker):
+    exchange, deep = broker.exchange("dlx", "fanout"), {}
+    broker.queue("dlq", (exchange, ""))
+    for _ in range(40):
+        deep = {"a": deep}
+    odd = {"x-death": [{"queue": "q" * 300, "reason": "expired", "routing-keys": ["k" * 300]}], TOKEN_HEADER: [1]}
+    broker.publish(exchange, b"\xff", b"1")
+    broker.publish(exchange, "", b"2", deep)
+    broker.publish(exchange, "", b"", odd, type=b"\xff", message_id=b"\xff")
+
+    assert [bytes(letter.envelope_raw) for letter in import_from_source()] == [b"1", b"2", b""]
+
+
+def test_identical_messages_without_an_id_stay_separate_and_return_by_token(broker, lea):
+    broker.declare_simple()
+    for _ in range(3):
+        fail(broker)
+    broker.wait_for(3)
     recover_and_drain(import_from_source()[0], lea)
 
-    assert (rabbit.take_redelivered(), rabbit.count(rabbit.sibling_queue)) == ([b""], 0)
+    broker.reject(broker.work)
 
-
-def test_identical_messages_without_an_id_stay_separate_and_return_by_token(rabbit, lea):
-    rabbit.reject([Message(b"same")] * 3)
-    recover_and_drain(import_from_source()[0], lea)
-
-    rabbit.fail_redelivered()
-
+    broker.wait_for(1)
     assert [letter.occurrence_count for letter in import_from_source()] == [2, 1, 1]
 
 
-def test_edited_message_gets_a_new_id_and_returns_to_its_letter(rabbit, lea):
-    rabbit.reject([Message(b'{"a": 1}', message_id="m")])
-    (letter,) = import_from_source()
+def test_edited_message_gets_a_new_id_and_returns_to_its_letter(broker, lea):
+    broker.declare_simple()
+    fail(broker, b'{"a": 1}', message_id="m", user_id="guest")
+    letter = import_letter(broker)
     edit.edit_payload(
         user=lea, dead_letter_id=letter.pk, text='{"a": 2}', reason="typo", row_version=letter.row_version
     )
     recover_and_drain(letter, lea)
 
-    (message,) = rabbit.consume(rabbit.queue)
-    rabbit.reject([Message(message.body, **message.properties)])
+    message = broker.reject(broker.work)
 
     assert json.loads(message.body) == {"a": 2}
     assert message.message_id != "m"
-    assert [letter.occurrence_count for letter in import_from_source()] == [2]
+    assert "user_id" not in message.properties
+    assert import_letter(broker).occurrence_count == 2
 
 
-def test_quorum_queues_delivery_limit_is_reported_as_the_reason(rabbit):
-    routing = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": rabbit.dead_letter_queue}
-    queue = f"{rabbit.queue}.limited"
-    rabbit.declare(queue, {"x-queue-type": "quorum", "x-delivery-limit": 0, **routing})
-    rabbit.channel.basic_publish(Message(b"x"), routing_key=queue)
-    message = eventually(lambda: rabbit.channel.basic_get(queue), "the message is queued")
-    rabbit.channel.basic_reject(message.delivery_tag, requeue=True)
+def test_celery_task_starts_afresh_and_can_be_retried_and_confirmed(broker, lea):
+    exchange = broker.exchange("dlx", "direct")
+    broker.queue("dlq", (exchange, KEY))
+    task = {"task": "shop.charge", "id": str(uuid4()), "retries": 3, "expires": "2020-01-01T00:00:00+00:00"}
+    shop = declare_shop(broker, dead_letter_exchange=exchange)
+    broker.publish(shop, KEY, b"[[1], {}, {}]", {**task, "argsrepr": "(1,)"}, expiration="60000")
+    broker.reject(broker.work)
 
-    (letter,) = eventually(import_from_source, "the message is imported")
+    def reject():
+        message = broker.reject(broker.work)
+        assert (message.headers["retries"], message.headers["expires"]) == (0, None)
+        assert "expiration" not in message.properties
+        assert message.delivery_info["routing_key"] == broker.work
+        assert message.headers[ROUTING_HEADER] == {"exchange": shop, "routing_key": KEY}
+        assert message.headers["argsrepr"] == "(...)"
+        assert get_own_token(message.headers, task["id"])
 
-    assert (letter.destination, letter.failure_reason) == (queue, FailureReason.POISON_REDELIVERY_LOOP)
-
-
-def test_message_without_a_known_origin_needs_a_configured_destination(rabbit, connect):
-    park(rabbit, Message(b"1"))
-    import_from_source()
-    connect(rabbit, destinations={rabbit.dead_letter_queue: rabbit.queue})
-    park(rabbit, Message(b"2"))
-
-    first, second = import_from_source()
-
-    assert first.unrecoverable_reason
-    assert (second.unrecoverable_reason, second.destination) == ("", rabbit.queue)
+    assert_fails_again(broker, lea, import_letter(broker), reject)
 
 
-def test_undecodable_properties_do_not_block_the_queue(rabbit):
-    park(rabbit, Message(b"1", correlation_id=b"\xff\xfe"), Message(b"2"))
+def test_message_that_could_expire_unnoticed_gets_a_warning(broker):
+    broker.declare_simple()
+    broker.publish("", broker.dlq, headers={"NServiceBus.FailedQ": broker.work}, expiration="60000")
 
-    unreadable, readable = import_from_source()
-
-    assert (bytes(unreadable.envelope_raw), bytes(readable.envelope_raw)) == (b"1", b"2")
-    assert "deadletters-unreadable-properties" in json.loads(unreadable.metadata)["headers"]
+    assert get_warnings(import_letter(broker))
 
 
-def test_missing_queue_is_not_created_and_does_not_stop_the_others(rabbit, connect):
-    rabbit.add_failures(1)
-    connect(rabbit, queues=["missing", rabbit.dead_letter_queue])
+# Refusals
+
+
+@on_both_versions
+def test_refused_messages_reopen_their_letters_and_do_not_block_others(broker, lea):
+    broker.declare_simple()
+    full = broker.queue("full", queue_type="classic", max_length=0, overflow="reject-publish")
+    for queue in [full] * 6 + ["missing", "q" * 300] + [broker.work] * 4:
+        broker.publish("", broker.dlq, headers={"NServiceBus.FailedQ": queue})
+    *_, bad_property, unsendable, long_header, healthy = import_from_source()
+    with connection.cursor() as cursor:
+        for letter, path, value in [
+            (bad_property, "{properties,expiration}", "soon"),
+            (unsendable, "{properties,priority}", 1_000),
+            (long_header, "{headers,long}", "x" * 200_000),
+        ]:
+            statement = "UPDATE wh_dead_letters SET metadata = jsonb_set(metadata, %s, %s) WHERE dead_letter_id = %s"
+            cursor.execute(statement, [path, json.dumps(value), letter.pk])
+
+    recover_all(lea)
+    drain("wh_outbox")
+
+    assert DeadLetter.objects.exclude(recovery_status=RecoveryStatus.PENDING).get() == healthy
+    assert "invalid expiration" in DeadLetter.objects.get(pk=bad_property.pk).error_text
+    assert broker.count(broker.work) == 1
+
+
+def test_message_that_is_too_large_reopens_its_letter_with_the_reason(broker, lea):
+    broker.declare_simple()
+    fail(broker)
+    letter = import_letter(broker)
+    DeadLetter.objects.update(envelope_raw=bytes(17 * 2**20))
+
+    recover_and_drain(letter, lea)
+
+    assert (letter.recovery_status, "max size" in letter.error_text) == (RecoveryStatus.PENDING, True)
+
+
+def test_redelivery_waits_while_the_broker_is_unreachable(broker, connect, lea):
+    broker.declare_simple()
+    fail(broker)
+    letter = import_letter(broker)
+    connect(broker, url="amqp://127.0.0.1:1//")
+
+    assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.RECOVERING
+
+
+@on_both_versions
+def test_documented_permissions_are_enough_and_missing_ones_are_reported(broker, connect, lea):
+    broker.declare_simple()
+    user, password, other = broker.prefix, uuid4().hex, broker.queue("other")
+    broker.node.control("add_user", user, password)
+    broker.node.control("set_permissions", user, "^$", "^amq.default$", f"^{broker.dlq}$")
+    connect(broker, url=broker.url.replace("guest:guest", f"{user}:{password}"), queues=[other, broker.dlq])
+    fail(broker, user_id="guest")
+    broker.wait_for(1)
+
+    with pytest.raises(ConnectorError, match=f"{other}.*ACCESS_REFUSED"):  # Although that queue is empty.
+        import_from_source()
+    recover_and_drain(DeadLetter.objects.get(), lea)
+    assert "user_id" not in broker.reject(broker.work).properties  # Only an impersonator can send another's.
+
+    broker.wait_for(1)
+    assert not try_import()
+    broker.node.control("set_permissions", user, "^$", "^$", "^$")
+    get_connector("source").close()
+    letter = recover_and_drain(DeadLetter.objects.get(), lea)
+    assert (letter.recovery_status, "ACCESS_REFUSED" in letter.error_text) == (RecoveryStatus.PENDING, True)
+
+
+@on_both_versions
+def test_tls_verifies_the_server_and_presents_a_client_certificate(broker, connect, lea, tmp_path):
+    broker.declare_simple()
+    fail(broker, bytes(300_000))
+    url, options = broker.node.tls_url, broker.node.tls_options
+    trustme.CA().cert_pem.write_to_path(tmp_path / "other.pem")
+    for wrong, error in [
+        ({"url": url, "ssl": {**options, "ca_certs": str(tmp_path / "other.pem")}}, "CERTIFICATE_VERIFY_FAILED"),
+        ({"url": url, "ssl": {"certfile": options["certfile"]}}, "CERTIFICATE_VERIFY_FAILED"),
+        ({"url": url.replace("localhost", "127.0.0.1"), "ssl": options}, "mismatch"),
+        ({"url": url, "ssl": {"ca_certs": options["ca_certs"]}}, "failed"),
+    ]:
+        connect(broker, **wrong)
+        with pytest.raises(ConnectorError, match=error):
+            import_from_source()
+
+    connect(broker, url=url, ssl=options)
+    recover_and_drain(import_letter(broker), lea)
+
+    assert broker.take(broker.work).body == bytes(300_000)
+
+
+# Importing
+
+
+@on_quorum_queues
+def test_queues_that_cannot_be_read_are_reported_and_do_not_stop_the_others(broker, connect):
+    broker.declare_simple()
+    unreadable = [broker.queue("log", queue_type="stream"), broker.queue("single", single_active_consumer=True)]
+    unreadable += [broker.channel.queue_declare(broker.name("exclusive"), exclusive=True).queue, "missing"]
+    connect(broker, queues=[*unreadable, broker.dlq])
+    broker.publish("", broker.dlq)
 
     for _ in range(2):
-        with pytest.raises(ConnectorError, match="missing"):
+        with pytest.raises(ConnectorError, match=".*".join(f'"{queue}"' for queue in unreadable)):
             import_from_source()
 
     assert DeadLetter.objects.count() == 1
 
 
-def test_redelivery_to_a_deleted_queue_reopens_the_letter(rabbit, lea):
-    rabbit.add_failures(1)
-    (letter,) = import_from_source()
-    rabbit.channel.queue_delete(rabbit.queue)
+@on_both_versions
+def test_queue_with_another_consumer_is_not_up_to_date(broker):
+    broker.queue("dlq")
+    broker.channel.basic_consume(broker.dlq, callback=lambda message: None, on_cancel=lambda tag: None)
+    broker.publish("", broker.dlq)
 
-    recover_and_drain(letter, lea)
+    import_from_source()
 
-    assert letter.recovery_status == RecoveryStatus.PENDING
-    assert letter.occurrences.get(number=1).outcome == "failed_differently"
-
-
-def test_redelivery_waits_while_the_broker_is_unreachable(rabbit, connect, lea):
-    rabbit.add_failures(1)
-    (letter,) = import_from_source()
-    connect(rabbit, url="amqp://127.0.0.1:1//")
-
-    assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.RECOVERING
+    state = ConnectorState.objects.get()
+    assert (state.caught_up_at, len(state.warnings)) == (None, 1)
 
 
-def test_backlog_is_imported_and_redelivered_exactly_while_the_importer_is_killed(rabbit_quorum, lea):
-    """Set TEST_BACKLOG=10000 for the full size."""
-    count = int(os.environ.get("TEST_BACKLOG", 1_200))
-    bodies = sorted(rabbit_quorum.add_failures(count))
+def fill(broker, count, size=1):
+    bodies = [b"%03d" % number * size for number in range(count)]
+    for body in bodies:
+        broker.publish("", broker.dlq, body, message_id=str(uuid4()))
+    return bodies
 
-    # Each process completes one batch at most, so the queue is never empty when the next one starts.
-    kills = count // BATCH_SIZE
-    for step in islice(cycle(reversed(IMPORT_STEPS[1:])), kills):
-        eventually(lambda: rabbit_quorum.count_unacknowledged(), "the unacknowledged messages are requeued")
-        run_until_killed(rabbit_quorum.config, step, database_url=database_url())
-    eventually(lambda: len(import_from_source()) >= count and not rabbit_quorum.count_unacknowledged(), "all imported")
-    recover_all(lea)
-    drain("wh_outbox")
 
-    assert Occurrence.objects.count() == DeadLetter.objects.filter(recovery_status=RecoveryStatus.REDELIVERED).count()
-    assert sorted(rabbit_quorum.take_redelivered()) == bodies
+def get_bodies():
+    return sorted(bytes(body) for body in DeadLetter.objects.values_list("envelope_raw", flat=True))
+
+
+@on_quorum_queues
+def test_slices_return_no_message_to_the_queue(broker, monkeypatch):
+    monkeypatch.setattr(rabbitmq, "BATCH_BYTES", 3_000)
+    broker.queue("dlq", delivery_limit=0)  # One return would discard a message.
+    bodies = fill(broker, 10, size=300)
+
+    counts = [run_import(get_connector("source"), seconds=0).counts.total() for _ in range(3)]
+
+    assert (counts, get_bodies()) == ([4, 4, 2], bodies)
+    assert ConnectorState.objects.get().warnings == {}
+
+
+@contextmanager
+def failing_store(body=None):
+    """Make PostgreSQL fail to store any message, or a batch with this body."""
+
+    def execute(run, sql, params, *arguments):
+        if "deadletters_import(" in sql and (body is None or body in params[2]):
+            raise OperationalError("could not extend file")
+        return run(sql, params, *arguments)
+
+    with connection.execute_wrapper(execute):
+        yield
+
+
+def try_import():
+    try:
+        import_from_source()
+    except ConnectorError:
+        return False
+    return True
+
+
+@on_quorum_queues
+def test_database_that_keeps_failing_costs_no_message(broker):
+    broker.queue("dlq", delivery_limit=1)
+    bodies = fill(broker, 3)
+
+    with failing_store():
+        for _ in range(10):
+            assert not try_import()
+            broker.wait_for(3)
+
+    assert "delivery limit" in str(ConnectorState.objects.get().warnings)
+    assert try_import()
+    assert get_bodies() == bodies
+
+
+@on_both_versions
+def test_message_that_cannot_be_stored_does_not_block_the_others(broker):
+    broker.queue("dlq")
+    poison, *others = fill(broker, 5)
+
+    with failing_store(poison):
+        eventually(lambda: not try_import() and get_bodies() == others, "the other messages are imported")
+
+    broker.wait_for(1)
+    assert try_import()
+    assert get_bodies() == [poison, *others]
+
+
+def test_imports_that_keep_being_killed_do_not_reach_the_default_delivery_limit(broker, monkeypatch):
+    broker.queue("dlq")
+    bodies = fill(broker, 1)
+    sessions = []
+    connector = get_connector("source")
+    connect = connector._connect
+    monkeypatch.setattr(connector, "_connect", lambda *args: sessions.append(connect(*args)) or sessions[-1])
+
+    for _ in range(25):
+        with closing(connector.fetch(None)) as batches:
+            first = len(sessions)
+            next(batches)
+            sessions[first].connection.collect()  # Drops the socket, as a killed process does.
+        broker.wait_for(1)
+
+    import_from_source()
+    assert get_bodies() == bodies
+
+
+def test_store_that_outlasts_the_consumer_timeout_neither_loses_nor_repeats_a_message(broker):
+    broker.queue("dlq")
+    bodies = fill(broker, 2)
+    configure = "application:set_env([{{rabbit, [{{consumer_timeout, {}}}, {{channel_tick_interval, {}}}]}}])."
+
+    def has_timed_out():
+        return any("acknowledgement on channel" in log.read_text() for log in broker.node.directory.glob("log/*.log"))
+
+    def wait_for_timeout(run, sql, *arguments):
+        if "deadletters_import(" in sql:
+            eventually(has_timed_out, "the broker closes the channel")
+        return run(sql, *arguments)
+
+    broker.node.control("eval", configure.format(200, 100))
+    try:
+        with connection.execute_wrapper(wait_for_timeout):
+            try_import()
+    finally:
+        broker.node.control("eval", configure.format(1_800_000, 60_000))
+
+    assert has_timed_out()
+    broker.wait_for(2)
+    import_from_source()
+    assert (get_bodies(), broker.count(broker.dlq)) == (bodies, 0)
+    assert {letter.occurrence_count for letter in DeadLetter.objects.all()} == {1}
+
+
+def test_backlog_leaves_a_default_quorum_queue_through_the_imports_of_beat(broker, tmp_path, monkeypatch):
+    """Every 50th message has 1 MB. Set TEST_BACKLOG=10000 for the full size."""
+    count = int(os.environ.get("TEST_BACKLOG", 1_000))
+    broker.queue("dlq")
+    digests = set()
+    with Connection(broker.url) as unconfirmed:
+        channel = unconfirmed.channel()
+        for number in range(count):
+            body = os.urandom(100 if number % 50 else 2**20)
+            digests.add(md5(body).hexdigest())
+            channel.basic_publish(Message(body, delivery_mode=2), routing_key=broker.dlq)
+    broker.wait_for(count)
+    monkeypatch.setenv("TEST_CONNECTORS", json.dumps({"source": broker.config}))
+
+    with start_cluster(tmp_path) as cluster:
+        is_caught_up = "SELECT 1 FROM deadletters_connector_states WHERE caught_up_at IS NOT NULL"
+        eventually(lambda: cluster.execute(is_caught_up), "the imports have caught up")
+        rows = cluster.execute(
+            "SELECT md5(envelope_raw), metadata #> '{headers,x-delivery-count}' FROM wh_dead_letters"
+        )
+
+    assert sorted(rows) == [(digest, None) for digest in sorted(digests)]  # No message was ever returned.
+    assert broker.count(broker.dlq) == 0

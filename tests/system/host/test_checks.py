@@ -115,16 +115,6 @@ def test_router_is_reported_unless_ours_comes_first(settings, router):
     assert get_check_ids() == set()
 
 
-def test_old_amqp_is_reported_only_with_a_rabbitmq_connector(settings, monkeypatch):
-    monkeypatch.setattr("amqp.VERSION", (5, 3, 1))
-    assert get_check_ids() == set()
-
-    options = {"url": "amqp://127.0.0.1", "queues": ["errors"]}
-    connector = {"BACKEND": "deadletters.connectors.rabbitmq.RabbitMQConnector", "OPTIONS": options}
-    settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {"rabbit": connector}}
-    assert get_check_ids() == {"deadletters.W005"}
-
-
 def test_only_the_configured_queues_need_to_be_declared(settings):
     settings.CELERY_TASK_CREATE_MISSING_QUEUES, settings.CELERY_TASK_QUEUES = False, {"letters": {}}
     settings.QUEUES = {**settings.QUEUES, "CELERY_QUEUES": dict.fromkeys(DEFAULT_CELERY_QUEUES, "letters")}

@@ -10,6 +10,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
+import trustme
 from kombu import Connection
 
 from tests.support.workers import eventually
@@ -51,12 +52,20 @@ def _free_ports(count: int) -> list[int]:
 
 
 class Node:
-    """A RabbitMQ process. Durable queues and persistent messages survive a restart."""
+    """A RabbitMQ process. Durable queues and persistent messages survive a restart.
+
+    Attributes:
+        tls_url: A listener that requires a client certificate. Its own certificate is valid only for "localhost".
+        tls_options: The `ssl` options with which a client can connect to it.
+    """
 
     def __init__(self, directory: Path, script: Path) -> None:
         self.directory, self.script = directory, script
-        self.port, self._epmd_port, self._distribution_port = _free_ports(3)
+        self.port, tls_port, self._epmd_port, self._distribution_port = _free_ports(4)
         self.url = f"amqp://guest:guest@127.0.0.1:{self.port}//"
+        self.tls_url = f"amqps://guest:guest@localhost:{tls_port}//"
+        self.tls_options = {"ca_certs": f"{directory}/ca.pem", "certfile": f"{directory}/client.pem"}
+        self._configure_tls(tls_port)
         self._epmd: subprocess.Popen[bytes] | None = None
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -89,6 +98,21 @@ class Node:
             self._epmd.kill()
             self._epmd.wait()
 
+    def _configure_tls(self, port: int) -> None:
+        authority = trustme.CA()
+        authority.cert_pem.write_to_path(self.directory / "ca.pem")
+        authority.issue_cert("client").private_key_and_cert_chain_pem.write_to_path(self.directory / "client.pem")
+        authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(self.directory / "server.pem")
+        settings = {
+            "listeners.ssl.default": f"127.0.0.1:{port}",
+            "ssl_options.cacertfile": self.directory / "ca.pem",
+            "ssl_options.certfile": self.directory / "server.pem",
+            "ssl_options.keyfile": self.directory / "server.pem",
+            "ssl_options.verify": "verify_peer",
+            "ssl_options.fail_if_no_peer_cert": "true",
+        }
+        (self.directory / "rabbitmq.conf").write_text("".join(f"{key} = {value}\n" for key, value in settings.items()))
+
     def _accepts_connections(self) -> bool:
         assert self._process is not None
         assert self._process.poll() is None, (self.directory / "output").read_text()[-2000:]
@@ -114,7 +138,7 @@ class Node:
             "RABBITMQ_DIST_PORT": str(self._distribution_port),
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": _ERLANG_OPTIONS,
             "RABBITMQ_CONF_ENV_FILE": f"{directory}/none",
-            "RABBITMQ_CONFIG_FILE": f"{directory}/none",
+            "RABBITMQ_CONFIG_FILE": f"{directory}/rabbitmq.conf",
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{directory}/plugins",
             "RABBITMQ_MNESIA_BASE": f"{directory}/data",
             "RABBITMQ_LOG_BASE": f"{directory}/log",

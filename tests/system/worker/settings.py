@@ -16,3 +16,5 @@ QUEUES = {
     "ROUTES": {"here": "inbox"},
     **json.loads(os.environ.get("TEST_QUEUES", "{}")),
 }
+if "TEST_CONNECTORS" in os.environ:
+    DEADLETTERS = {**base.DEADLETTERS, "CONNECTORS": json.loads(os.environ["TEST_CONNECTORS"])}

@@ -4,7 +4,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from deadletters.connectors.rabbitmq_headers import diagnose, get_message_type, remove_failure_headers
+from deadletters.connectors import rabbitmq_headers
+from deadletters.connectors.rabbitmq_headers import get_message_type, remove_failure_headers
 from deadletters.parsing.fingerprints import compute_fingerprint
 
 TIME = datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
@@ -40,6 +41,10 @@ SPRING = {
 }
 
 
+def diagnose(headers, queue):
+    return rabbitmq_headers.diagnose(headers, queue, {"orders": 0, "busy.retry": 1}.get, ["other.dlq"])
+
+
 @pytest.mark.parametrize(
     ("headers", "failed_at"),
     [(MASSTRANSIT, TIME), (NSERVICEBUS, TIME), (SPRING, None)],
@@ -61,18 +66,40 @@ def test_delay_queue_of_a_retry_loop_is_not_taken_for_the_origin():
     assert (diagnosis.queue, diagnosis.attempts, diagnosis.failed_at) == ("orders", 3, TIME)
 
 
+@pytest.mark.parametrize(
+    ("deaths", "queue", "is_doubtful"),
+    [
+        ([("orders", "rejected", 1), ("old", "rejected", 1)], "orders", False),
+        ([("other.dlq", "expired", 1), ("orders", "rejected", 1)], "orders", False),
+        ([("orders", "maxlen", 1)], "orders", False),
+        ([("busy.retry", "expired", 1), ("orders", "rejected", 1)], "busy.retry", False),
+        ([("orders.5s", "expired", 1), ("orders", "rejected", 1)], "orders", True),
+        ([("orders", "expired", 1)], "orders", True),
+        ([("orders.5s", "expired", 2)], "", False),
+        ([("orders.retry", "expired", 1)], "", False),
+    ],
+)
+def test_origin_is_certain_doubtful_or_unknown(deaths, queue, is_doubtful):
+    entries = [dict(zip(("queue", "reason", "count"), death, strict=True)) for death in deaths]
+
+    diagnosis = diagnose({"x-death": entries}, "errors")
+
+    assert (diagnosis.queue, bool(diagnosis.doubt)) == (queue, is_doubtful)
+
+
 def test_masstransit_falls_back_to_the_name_of_its_error_queue():
     assert diagnose({"MT-Reason": "dead-letter"}, "orders_skipped").queue == "orders"
 
 
 def test_routing_key_is_not_taken_for_a_queue():
     assert diagnose({**SPRING, "x-original-exchange": "shop"}, "errors").queue == ""
+    assert diagnose({**SPRING, "x-original-routingKey": "order.created"}, "errors").queue == ""
 
 
 def test_only_the_record_of_failures_is_removed_for_redelivery():
-    kept = remove_failure_headers({**MASSTRANSIT, **NSERVICEBUS, **SPRING, "tenant": "acme"})
+    kept = remove_failure_headers({**MASSTRANSIT, **NSERVICEBUS, **SPRING, "x-original-url": "/"})
 
-    assert kept.keys() == {"NServiceBus.EnclosedMessageTypes", "__TypeId__", "tenant"}
+    assert kept.keys() == {"NServiceBus.EnclosedMessageTypes", "__TypeId__", "x-original-url"}
 
 
 @pytest.mark.parametrize("value", [None, 7, "", "//[", b"\xff", [], [7], [{name: [] for name in X_DEATH[1]}], {}])
