@@ -258,8 +258,8 @@ case(
     a=RUNS_ONCE,
     b=RUNS_ONCE,
 )
-case("map", FAILS, lambda s: s.app.tasks["fail_on_two"].map([1, 2, 3]).set(task_id=s.id))
-case("starmap", FAILS, lambda s: s.app.tasks["fail_on_two"].starmap([(1,), (2,)]).set(task_id=s.id))
+case("map", FAILS, lambda s: s.app.tasks["fail_on_two"].map([1, 2, 3]).apply_async(task_id=s.id))
+case("starmap", FAILS, lambda s: s.app.tasks["fail_on_two"].starmap([(1,), (2,)]).apply_async(task_id=s.id))
 
 
 def send_chunks(s: Any) -> Any:
@@ -292,8 +292,8 @@ case("replace_when_recovered", fails(runs=(1, 2, 1)), lambda s: s("replace_when_
 case("forward_headers", FAILS, lambda s: s("forward_headers", s("succeed", label="child")), child=runs(1, 1, 1))
 
 # Options of apply_async
-option("countdown", countdown=0.5)
-case("eta", FAILS, lambda s: s("fail").set(eta=in_seconds(0.5)))
+option("countdown", countdown=1)
+case("eta", FAILS, lambda s: s("fail").set(eta=in_seconds(2)))
 option("expires", expires=3600)
 option("priority", priority=6)
 option("headers", headers={"tenant": "é", "count": 3, "on": True, "none": None, "nested": {"list": [1, "a"]}})
@@ -348,7 +348,7 @@ case(
     "protocol_1",
     FAILS,
     lambda s: s.send_with_protocol_1(
-        s("fail", {"id": 42}), countdown=0.1, expires=3600, link=s("succeed", label="callback")
+        s("fail", {"id": 42}), countdown=1, expires=3600, link=s("succeed", label="callback")
     ),
     callback=CONTINUES,
 )

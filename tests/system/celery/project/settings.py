@@ -51,6 +51,7 @@ CELERY_BROKER_TRANSPORT_OPTIONS = {
 CELERY_RESULT_BACKEND = PROJECT["backend_url"]
 CELERY_RESULT_BACKEND_TRANSPORT_OPTIONS = {"retry_policy": {"max_retries": 0}}  # The default waits for 20 seconds.
 CELERY_ACCEPT_CONTENT = ["json", "pickle", "msgpack"]
+CELERY_WORKER_PREFETCH_MULTIPLIER = 100  # A threads worker waits for seconds each time that it reaches this limit.
 CELERY_WORKER_ENABLE_REMOTE_CONTROL = SETUP.broker == "valkey"
 
 

@@ -265,7 +265,7 @@ def raise_retry():
 def fail_after_retrying(self):
     if not self.request.retries and not is_fixed():
         with suppress(Retry):
-            self.retry(countdown=0.5)
+            self.retry(countdown=1)
     fail_until_fixed()
 
 
