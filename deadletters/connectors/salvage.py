@@ -33,7 +33,7 @@ def store_or_salvage(connector: Connector, messages: Sequence[ImportedMessage]) 
         sqlstate = getattr(error.__cause__, "sqlstate", None) or ""
         if isinstance(error, Error) and not (isinstance(error, DataError) or sqlstate.startswith(_LIMIT_SQLSTATES)):
             raise  # The message is not the cause, so it stays in its source.
-        problem = mask_and_truncate(f"{type(error).__name__}: {error}", 500)
+        problem = mask_and_truncate(f"{type(error).__name__}: {error}".partition("\n")[0], 500)
     if half := len(messages) // 2:
         return store_or_salvage(connector, messages[:half]) + store_or_salvage(connector, messages[half:])
     log.error("message_salvaged", connector=connector.name, error=problem)

@@ -224,7 +224,8 @@ def record_successes(connector: Connector, identities: Sequence[str]) -> None:
     ids = [row[0] for row in fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])]
     sources = Q(source_table=connector.name) | (Q(origin__side=BROKER) if connector.runs_in_consumers else Q())
     letters = DeadLetter.objects.filter(sources, pk__in=ids).unrecovered()
-    for letter_id, origin in letters.locked().values_list("pk", "origin"):
+    for letter_id, stored_origin in letters.locked().values_list("pk", "origin"):
+        origin = stored_origin or {}
         if SUCCESS_WARNING not in (warnings := origin.get("warnings", [])):
             DeadLetter.objects.filter(pk=letter_id).update(
                 origin={**origin, "warnings": [SUCCESS_WARNING, *warnings]},
