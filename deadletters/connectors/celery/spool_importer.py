@@ -28,7 +28,7 @@ class SpoolImporter(threading.Thread):
         self.stopping = threading.Event()
 
     def stop(self) -> None:
-        """Keep importing until the spool is empty, for at most the connector's `shutdown_seconds`."""
+        """Keep trying until the records so far are imported, for at most the connector's `shutdown_seconds`."""
         spool, seconds = self.connector.spool, self.connector.shutdown_seconds
         self.stopping.set()
         if self.is_alive():
@@ -37,7 +37,7 @@ class SpoolImporter(threading.Thread):
             # A container's supervisor may not wait for the second message.
             log.warning("spool_delays_shutdown", records=spool.count(), directory=str(spool.directory), seconds=seconds)
             self.join(max(seconds - 1, 0))
-        if count := spool.count():
+        if self.is_alive() and (count := spool.count()):
             log.error("spool_not_imported", records=count, lost=spool.count_unwritten(), directory=str(spool.directory))
 
     def run(self) -> None:
@@ -49,17 +49,19 @@ class SpoolImporter(threading.Thread):
         for warning in self.connector.find_warnings():  # The database, and so the Sources page, may be unreachable.
             log.warning("capture_warning", warning=warning)
         next_idle_import = 0.0
-        while not self.stopping.is_set() or self.connector.spool.has_records():
-            is_stopping, pause = self.stopping.is_set(), POLL_SECONDS
+        while True:
+            is_last_pass, has_failed = self.stopping.is_set(), False
             if self.connector.spool.has_records() or time.monotonic() >= next_idle_import:
-                next_idle_import = time.monotonic() + IDLE_IMPORT_SECONDS
                 try:
                     run_import(self.connector)
+                    next_idle_import = time.monotonic() + IDLE_IMPORT_SECONDS
                 except ConnectorError:  # `run_import` has logged it.
-                    pause, next_idle_import = RETRY_SECONDS, 0
+                    has_failed = True
                 with suppress(Error):
                     connection.close()
-            if not is_stopping:
-                self.stopping.wait(pause)
-            elif self.connector.spool.has_records():
+            if not is_last_pass:
+                self.stopping.wait(RETRY_SECONDS if has_failed else POLL_SECONDS)
+            elif has_failed and self.connector.spool.has_records():
                 time.sleep(POLL_SECONDS)
+            else:
+                return

@@ -100,7 +100,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         super().__init__(message, *args, **kwargs)
         self.recovery = Recovery.from_headers(message.headers, self.id)
         for name, value in message.headers.items():
-            if value and isinstance(value, dict | list):  # A task in this process could change the original.
+            # A task in this process could change the original.
+            if value and isinstance(value, dict | list) and self.request_dict.get(name) is value:
                 self.request_dict[name] = deepcopy(value)
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
             self.delivery_info.update(routing)

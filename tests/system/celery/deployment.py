@@ -120,8 +120,12 @@ class Deployment:
             else:
                 self._backend_link.unlink()
                 stack.callback(self._backend_link.symlink_to, self._valkey_socket)
-                self.call("disconnect_backend_clients", str(self._valkey_socket))
+                self.disconnect_clients(self.name)
             yield
+
+    def disconnect_clients(self, name: str) -> None:
+        """Close the connections to Valkey that have this client name."""
+        self.call("disconnect_clients", str(self._valkey_socket), name)
 
     def signal_worker(self, number: int) -> None:
         self._worker.send_signal(number)

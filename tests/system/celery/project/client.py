@@ -104,10 +104,10 @@ def publish_recoveries() -> None:
     drain("wh_outbox")
 
 
-def disconnect_backend_clients(socket_path: str) -> None:
+def disconnect_clients(socket_path: str, name: str) -> None:
     with redis.Redis(unix_socket_path=socket_path) as server:
         for client in server.client_list():
-            if client["name"] == settings.NAME:
+            if client["name"] == name:
                 server.client_kill_filter(_id=client["id"])
 
 
