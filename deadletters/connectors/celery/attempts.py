@@ -5,13 +5,17 @@ success, it replaces the task's error by that of the result backend, and in some
 """
 
 import inspect
+import json
+import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from traceback import walk_tb
 from typing import Any, NamedTuple
+from uuid import NAMESPACE_OID, uuid5
 
 from celery import Task, signals, states
 from celery.exceptions import Ignore, NotRegistered, Retry, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
@@ -31,7 +35,7 @@ RETRY_NOT_SENT_WARNING = (
     "The task asked for a retry, but Celery did not publish one. If the task's class sends retries in another way, "
     "recovery runs the task twice."
 )
-OUTCOME_ATTRIBUTE = "deadletters_outcome"
+_OUTCOME_ATTRIBUTE = "deadletters_outcome"
 _MAX_DEPTH = 20
 
 _current: ContextVar["Attempt | None"] = ContextVar("attempt", default=None)
@@ -55,6 +59,15 @@ class Outcome:
         was_interrupted = isinstance(error, TimeLimitExceeded | SoftTimeLimitExceeded | WorkerLostError)
         reason = FailureReason.LEASE_EXPIRED if was_interrupted else FailureReason.MAX_ATTEMPTS_EXCEEDED
         return cls(states.FAILURE, attribution(error), reason, warnings)
+
+    def dump(self) -> str:
+        failure = self.failure and [self.failure.text, self.failure.structure()]
+        return json.dumps([self.state, failure, self.reason, self.warnings])
+
+    @classmethod
+    def load(cls, text: str) -> "Outcome":
+        state, failure, reason, warnings = json.loads(text)
+        return cls(state, failure and Failure.from_stored(*failure), FailureReason(reason), tuple(warnings))
 
 
 @dataclass
@@ -94,15 +107,17 @@ class ObservedTrace:
 
     Attributes:
         on_escape: Receives an exception that the trace function raises, which the pools that run inside the main
-            process do not report. In another process it is None, and the outcome travels on the exception.
+            process do not report. In another process it is None, and `take_outcome` returns the outcome.
+        directory: A private directory that both processes can use.
     """
 
     trace: Callable[..., Any]
     attempt: Attempt
+    directory: str
     on_escape: Callable[[BaseException, Outcome], None] | None = None
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.trace, self.attempt)
+        return type(self), (self.trace, self.attempt, self.directory)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         try:
@@ -114,11 +129,30 @@ class ObservedTrace:
                 outcome = Outcome.from_error(error, *([WORK_DONE_WARNING] if outcome else []))
             if self.on_escape:
                 self.on_escape(error, outcome)
-            else:
-                vars(error)[OUTCOME_ATTRIBUTE] = outcome
+            elif isinstance(error, Exception | SystemExit):
+                vars(error)[_OUTCOME_ATTRIBUTE] = outcome
+            else:  # Before billiard 4.3, an exception such as CancelledError ends the process without a report.
+                with suppress(OSError):
+                    _get_outcome_path(self.directory, self.attempt.task_id, os.getpid()).write_text(outcome.dump())
             raise
         outcome = self.attempt.outcome
         return result if outcome is None or outcome.state == states.SUCCESS else Report(result, outcome)
+
+
+def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:
+    """Return and remove the outcome that a pool process has left for an exception that escaped it."""
+    if isinstance(error, WorkerLostError) or not isinstance(error, Exception):
+        path = _get_outcome_path(directory, task_id, pid)
+        with suppress(OSError, ValueError):
+            content = path.read_text()
+            path.unlink()
+            return Outcome.load(content)
+    outcome: Outcome | None = vars(error).pop(_OUTCOME_ATTRIBUTE, None)
+    return outcome
+
+
+def _get_outcome_path(directory: str, task_id: str, pid: int | None) -> Path:
+    return Path(directory, f"{uuid5(NAMESPACE_OID, ascii((task_id, pid)))}.outcome")
 
 
 def _get_attempt(task: Task, task_id: str) -> Attempt | None:

@@ -36,7 +36,7 @@ class Spool:
         name = f"{time.time_ns()}-{uuid4().hex}"
         temporary = self.directory / f"{name}.tmp"
         try:
-            self._prepare_directory()
+            self.prepare_directory()
             with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
                 file.write(content)
                 file.flush()
@@ -75,7 +75,7 @@ class Spool:
         """Yield the current records, oldest first, as `{name: content}`. Raises OSError if the spool is unusable."""
         if unwritten := self._unwritten.copy():
             yield unwritten
-        self._prepare_directory()
+        self.prepare_directory()
         cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
         batch: dict[str, bytes] = {}
         size = 0
@@ -102,7 +102,8 @@ class Spool:
         with suppress(OSError), os.scandir(self.directory) as entries:
             yield from (entry.name for entry in entries if entry.name.endswith(".json"))
 
-    def _prepare_directory(self) -> None:
+    def prepare_directory(self) -> None:
+        """Create the directory. Raises OSError if that fails, or if it belongs to another user."""
         if not self.directory.is_dir():
             self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self.directory.mkdir(mode=0o700, exist_ok=True)

@@ -6,7 +6,7 @@ It therefore writes every record. `attempts` tells it how each task ended.
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import replace
 from functools import cache, partial
@@ -24,7 +24,7 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.message import Message
 
-from deadletters.connectors.celery.attempts import OUTCOME_ATTRIBUTE, Attempt, ObservedTrace, Outcome, Report
+from deadletters.connectors.celery.attempts import Attempt, ObservedTrace, Outcome, Report, take_outcome
 from deadletters.connectors.celery.connector import CeleryConnector
 from deadletters.connectors.celery.messages import ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.connectors.celery.spool_importer import SpoolImporter
@@ -78,7 +78,8 @@ class ObservingPool(BasePool):  # type: ignore[misc]
         request = getattr(options.get("callback"), "__self__", None)
         if isinstance(request, CapturingRequest):
             has_time_limit = bool(options.get("timeout") or self.options.get("timeout"))
-            target = ObservedTrace(target, request.create_attempt(), partial(request.on_escape, has_time_limit))
+            on_escape = partial(request.on_escape, has_time_limit)
+            target = ObservedTrace(target, request.create_attempt(), request.get_spool_directory(), on_escape)
             options["callback"] = request.on_result
         return super().apply_async(target, args, kwargs, **options)
 
@@ -109,6 +110,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def create_attempt(self) -> Attempt:
         return Attempt(self.type, str(self.id), self.recovery)
 
+    def get_spool_directory(self) -> str:
+        return str(self.consumer.connector.spool.directory)
+
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
         if self.outcome is None:
             self.running.add(self)
@@ -134,8 +138,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         error = exc_info.exception
         if isinstance(error, ExceptionWithTraceback):
             error = error.exc
-        outcome = vars(error).pop(OUTCOME_ATTRIBUTE, None) or self.outcome or _describe_error(error, exc_info.traceback)
-        with self.handling_failure(outcome):
+        outcome = take_outcome(error, self.get_spool_directory(), str(self.id), self.worker_pid) or self.outcome
+        with self.handling_failure(outcome or _describe_error(error, exc_info.traceback)):
             return super().on_failure(exc_info, *args, **kwargs)
 
     def on_timeout(self, soft: bool, timeout: float) -> Any:
@@ -283,6 +287,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def on_ready(self) -> None:
         if self.importer is None:  # Celery also calls this after reconnecting.
+            with suppress(OSError):  # The importer reports this.
+                self.connector.spool.prepare_directory()
             self.importer = SpoolImporter(self.connector)
             self.importer.start()
         super().on_ready()
