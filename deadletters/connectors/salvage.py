@@ -13,6 +13,7 @@ from deadletters.connectors.storage import StoredMessage, store_messages
 from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate
+from queues.core.tokens import TOKEN_PATTERN
 
 log = structlog.get_logger(__name__)
 
@@ -45,7 +46,7 @@ def _split(message: ImportedMessage, problem: str) -> Iterator[ImportedMessage]:
     values = {field.name: getattr(message, field.name) for field in fields(message)}
     body = values.pop("body")
     values |= {"token": None, "variables": None, "failure": getattr(message.failure, "text", None)}
-    content = json.dumps(typed_json.encode(values)).encode() + b"\n"
+    content = TOKEN_PATTERN.sub("", json.dumps(typed_json.encode(values))).encode() + b"\n"
     content += body if isinstance(body, bytes) else ascii(body).encode()
     starts = range(0, len(content), PART_BYTES)
     for number, start in enumerate(starts, 1):

@@ -48,6 +48,7 @@ class Migration(migrations.Migration):
                     "dead_letter",
                     models.ForeignKey(
                         db_constraint=False,
+                        db_index=False,
                         on_delete=django.db.models.deletion.CASCADE,
                         related_name="tokens",
                         to="deadletters.deadletter",
@@ -58,6 +59,7 @@ class Migration(migrations.Migration):
                 "db_table": "deadletters_recovery_tokens",
                 "default_permissions": (),
                 "required_db_vendor": "postgresql",
+                "indexes": [models.Index(name="deadletters_tokens_letter", fields=["dead_letter"])],
             },
         ),
         migrations.AddField(

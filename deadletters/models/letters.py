@@ -405,14 +405,16 @@ class RecoveryToken(models.Model):
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
         cycle: The delivery cycle that the recovery starts.
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
-        sent_at: When the other system accepted the message, or a publish ended without an answer.
+        sent_at: When the other system accepted the message, or it became unknown whether it has the message.
         failed_at: When the message last failed, by the source's clock if possible.
         confirmed_at: When a receipt arrived.
         succeeded_at: When the message last succeeded, if its receipt said so.
     """
 
     id = models.BigAutoField(primary_key=True)
-    dead_letter = models.ForeignKey(DeadLetter, models.CASCADE, db_constraint=False, related_name="tokens")
+    dead_letter = models.ForeignKey(
+        DeadLetter, models.CASCADE, db_index=False, db_constraint=False, related_name="tokens"
+    )
     secret = models.UUIDField(unique=True, db_default=RandomUUID())
     cycle = models.IntegerField()
     occurrence_number = models.IntegerField()
@@ -428,3 +430,4 @@ class RecoveryToken(models.Model):
         db_table = "deadletters_recovery_tokens"
         required_db_vendor = "postgresql"
         default_permissions = ()
+        indexes = [models.Index(name="deadletters_tokens_letter", fields=["dead_letter"])]

@@ -142,7 +142,7 @@ def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": _load(risks.find_failing_now, run_id, now),
         "stream_blocked": _load(risks.find_blocked, run_id),
-        "warnings": _load(risks.find_warnings, run_id),
+        "warnings": risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
         "paused": _load(risks.find_paused, type_counts, now),
         "unreachable": _load(risks.find_unreachable, type_counts),
     }

@@ -111,6 +111,11 @@ RETURNS integer LANGUAGE sql AS $$
     UPDATE wh_dead_letters
        SET recovery_status = {{RecoveryStatus.HELD}}, row_version = row_version + 1
      WHERE dead_letter_id = ANY (p_letters);
+    -- A drainer may have been killed after it had handed the message to a connector.
+    UPDATE deadletters_recovery_tokens SET sent_at = p_now
+     WHERE id = ANY (ARRAY(
+           SELECT t.id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle + 1) t
+            WHERE l.dead_letter_id = ANY (p_letters) AND l.origin IS NOT NULL));
     SELECT deadletters_apply_policies(p_letters, p_now);
     SELECT deadletters_record_timeouts(p_letters, p_reason, p_now);
     SELECT cardinality(p_letters);

@@ -24,7 +24,7 @@ from deadletters.models import (
 )
 from deadletters.policies.decisions import apply_policies
 from deadletters.recovery import services as run_services
-from deadletters.recovery import snapshot
+from deadletters.recovery import snapshot, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import replays
 from deadletters.recovery.queries.next_retry import RetryState, get_next_retry
@@ -80,6 +80,15 @@ def redelivered_and_reopened(memory, user):
     return letter
 
 
+def timed_out_and_released(memory, user):
+    letter = memory.add()
+    services.recover(dead_letter_id=letter.pk, user=user)
+    DeadLetter.objects.update(last_recovery_at=Now() - timedelta(days=1))
+    assert timeouts.sweep() == 1
+    services.change_letter(dead_letter_id=letter.pk, user=user, action="release")
+    return letter
+
+
 def warned_by_second_failure(memory, user):
     letter = recover_and_drain(memory.add(), user)
     memory.fail_again(memory.redelivered[0], warnings=[WARNING])
@@ -93,7 +102,14 @@ def failed_again_without_a_warning(memory, user):
 
 
 @pytest.mark.parametrize(
-    "create", [warned_by_connector, redelivered_and_reopened, warned_by_second_failure, failed_again_without_a_warning]
+    "create",
+    [
+        warned_by_connector,
+        redelivered_and_reopened,
+        timed_out_and_released,
+        warned_by_second_failure,
+        failed_again_without_a_warning,
+    ],
 )
 def test_only_a_letter_without_warnings_is_recovered_automatically(memory, operator, create):
     RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
