@@ -41,6 +41,7 @@ BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024
 GET_TIMEOUT_SECONDS = 60
 """Giving up on a large message that the broker is slow to read would count as a delivery."""
+ACK_TIMEOUT_SECONDS = 20
 RISKY_DELIVERY_COUNTS = range(10, 20)
 """Close to RabbitMQ's default limit of 20. A higher count is the one that the message reached where it failed."""
 QUEUE_CACHE_SECONDS = 5
@@ -101,6 +102,16 @@ class _Session:
     def inspect(self, queue: str) -> Any:
         """Return the `message_count` and `consumer_count` of a queue."""
         return self._declarations.queue_declare(queue, passive=True)
+
+    def wait_for_consumers(self, queue: str, count: int, seconds: float) -> Any:
+        """Inspect a queue once it has at most `count` consumers, or the time is up.
+
+        A quorum queue counts each message that `take` returned as a consumer, until that message is settled.
+        """
+        deadline = time.monotonic() + seconds
+        while (state := self.inspect(queue)).consumer_count > count and time.monotonic() < deadline:
+            time.sleep(0.01)
+        return state
 
     def count_consumers(self, queue: str) -> int | None:
         """Return the number of consumers, or None if there is certainly no such queue."""
@@ -166,21 +177,17 @@ class _Backlog:
         remaining: How many more messages to take, or None before the queue was measured.
         trial_size: The size of a batch with messages that an earlier import may have failed on. It starts at one and
             doubles, so that a failure that persists costs few messages a delivery.
-        is_shared: The queue has consumers, whose unacknowledged messages an import cannot see.
+        consumers: The number of other consumers, whose unacknowledged messages an import cannot see.
     """
 
     queue: str
     remaining: int | None = None
     trial_size: int = 1
-    is_shared: bool = False
+    consumers: int = 0
 
     def measure(self, session: _Session) -> None:
-        for _ in range(10):  # For a moment, a quorum queue counts the previous import as its consumer.
-            state = session.inspect(self.queue)
-            if not state.consumer_count:
-                break
-            time.sleep(0.1)
-        self.is_shared = state.consumer_count > 0
+        state = session.wait_for_consumers(self.queue, 0, seconds=1)  # A failed import may only just have left.
+        self.consumers = state.consumer_count
         # Always ask for a message. A stream, or a queue that the user may not read, can look empty.
         self.remaining = max(state.message_count, 1)
 
@@ -251,13 +258,17 @@ class RabbitMQConnector(Connector):
             unstored.clear()
             if deliveries:
                 session.channel.basic_ack(deliveries[-1].tag, multiple=True)
+                # The broker passes these on to a quorum queue in steps, and drops the rest if the channel closes.
+                session.wait_for_consumers(backlog.queue, backlog.consumers, seconds=ACK_TIMEOUT_SECONDS)
 
         messages = [self._convert(session, delivery) for delivery in deliveries]
         warnings = _describe_risks(backlog, deliveries, messages)
         if not (messages or warnings):
             return
         try:
-            yield Batch(messages=messages, acknowledge=acknowledge, warnings=warnings, is_incomplete=backlog.is_shared)
+            yield Batch(
+                messages=messages, acknowledge=acknowledge, warnings=warnings, is_incomplete=backlog.consumers > 0
+            )
         finally:
             with suppress(OSError, AMQPError):
                 for delivery in unstored:  # Protect the messages that could not be stored for the second time.
@@ -483,7 +494,7 @@ def _describe_risks(
 ) -> list[str]:
     """Return the warnings about a queue for the Sources page."""
     queue, warnings = backlog.queue, []
-    if backlog.is_shared:
+    if backlog.consumers:
         warnings.append(f'"{queue}" has another consumer. The messages that it takes are not imported.')
     if any(0 < delivery.delivery_count < RISKY_DELIVERY_COUNTS.stop for delivery in deliveries):
         warnings.append(

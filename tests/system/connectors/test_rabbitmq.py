@@ -664,3 +664,19 @@ def test_backlog_leaves_a_default_quorum_queue_through_the_imports_of_beat(broke
 
     assert sorted(rows) == [(digest, None) for digest in sorted(digests)]  # No message was ever returned.
     assert broker.count(broker.dlq) == 0
+
+
+@on_quorum_queues
+def test_acknowledgement_of_a_full_batch_is_not_lost_when_the_import_ends(broker):
+    broker.queue("dlq")
+    with Connection(broker.url) as unconfirmed:
+        channel = unconfirmed.channel()
+        for _ in range(rabbitmq.BATCH_SIZE):
+            channel.basic_publish(Message(b"x"), routing_key=broker.dlq)
+        broker.wait_for(rabbitmq.BATCH_SIZE)
+
+    with closing(get_connector("source").fetch(None)) as batches:
+        next(batches).acknowledge()
+
+    eventually(lambda: not broker.channel.queue_declare(broker.dlq, passive=True).consumer_count, "it has left")
+    assert broker.count(broker.dlq) == 0
