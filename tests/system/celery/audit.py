@@ -106,11 +106,15 @@ class Audit:
         )
 
     def compare_with_control(self, control: Deployment) -> None:
+        # RabbitMQ drops an expired message unless a worker is ready for it, which is a matter of chance.
+        is_rabbitmq = control.setup.is_rabbitmq
+        names = [name for name in self.get_task_ids(control) if not (is_rabbitmq and name.startswith("expired"))]
+
         def compare() -> Problems:
             captured, uncaptured = self.read_histories(self.deployment), self.read_histories(control)
             return {
                 name: differences
-                for name in captured
+                for name in names
                 if (differences := list(rules.compare_behaviour(captured[name].records, uncaptured[name].records)))
             }
 
@@ -120,9 +124,10 @@ class Audit:
             task_ids = self.get_task_ids(deployment)
             by_id = deployment.call("get_states", list(task_ids.values()))
             states.append({name: by_id.get(task_id) for name, task_id in task_ids.items()})
-        for name, state in states[0].items():
-            if state != states[1][name]:
-                self.add_problems({name: [f"rule 5: its result is {state}, but {states[1][name]} without capture"]})
+        for name in names:
+            state, other = (by_name[name] for by_name in states)
+            if state != other and "RETRY" not in (state, other):  # Celery can store this state after the retry's own.
+                self.add_problems({name: [f"rule 5: its result is {state}, but {other} without capture"]})
         if self.deployment.exits != control.exits:
             exits = f"{self.deployment.exits}, but {control.exits} without capture"
             self.add_problems({"worker": [f"rule 5: its exit statuses are {exits}"]})
@@ -140,10 +145,10 @@ class Audit:
             )
         if self.deployment.exits and not self.control:
             self.add_problems({"worker": [f"rule 5: it exited with {self.deployment.exits}"]})
-        if any(case.name == "topic_exchange" for case in self.cases):
+        if copied := [case.name for case in self.cases if case.name in ("topic_exchange", "copy_to_other_queue")]:
             count = self.deployment.call("count_bystander_messages")
-            if count != 1:
-                self.add_problems({"topic_exchange": [f"rule 3: another service's queue received it {count} times"]})
+            if count != len(copied):
+                self.add_problems({", ".join(copied): [f"rule 3: another service's queue received {count} messages"]})
 
     def wait(self, check: Callable[[], Problems], *, uses_marker: bool = True) -> Problems:
         """Wait until `check` finds no problem, or until its problems are final. Return them."""

@@ -29,6 +29,7 @@ class Expected:
         error: A pattern for the first line of its letter's error, or None if its failure needs no letter.
         has_warning: Whether its letter must or must not have a warning. A needless one prevents automatic recovery.
         has_own_limits: Its message only repeats the time limits of the task, so recovery must drop them.
+        queue: The queue in which it fails, unless its routing key names that queue.
         arguments: The positional arguments of its last run.
     """
 
@@ -36,6 +37,7 @@ class Expected:
     error: str | None = None
     has_warning: bool | None = None
     has_own_limits: bool = False
+    queue: str | None = None
     arguments: list[Any] | None = None
 
 
@@ -68,6 +70,7 @@ SURVIVAL: Limit = (
     lambda setup: setup.pool == "solo",
     "The error stops a solo worker before it has acknowledged the message, which then stops the next one.",
 )
+CLASSIC: Limit = (lambda setup: setup.broker != "classic", "It needs the default exchange of RabbitMQ.")
 SQS: Limit = (lambda setup: setup.broker != "sqs", "It needs SQS.")
 
 
@@ -313,22 +316,34 @@ option("user_id", needs=(AMQP,), user_id="guest")
 option("amqp_header_types", needs=(AMQP,), headers={"bytes": b"\xff\x00", "price": Decimal("1.5"), "big": 2**40})
 option("sqs_attributes", needs=(SQS,), message_attributes={"tenant": {"DataType": "String", "StringValue": "a"}})
 option("sqs_group", needs=(SQS,), MessageGroupId="tenant-a", MessageDeduplicationId="order-42")
+case(
+    "fifo_queue",
+    FAILS,
+    lambda s: s("fail").set(queue=s.get_name("ordered.fifo"), MessageGroupId="a", MessageDeduplicationId=s.id),
+    needs=(SQS,),
+)
+case(
+    "copy_to_other_queue",
+    FAILS,
+    lambda s: s("fail").set(queue=s.get_name("other"), headers={"CC": [s.get_name("bystander")]}),
+    needs=(CLASSIC,),
+)
 case("queue", FAILS, lambda s: s("fail").set(queue=s.get_name("other")))
 case(
     "direct_exchange",
-    FAILS,
+    fails(queue="invoices"),
     lambda s: s("fail").set(exchange=s.get_name("direct"), routing_key="invoice"),
     needs=(EXCHANGES,),
 )
 case(
     "topic_exchange",
-    FAILS,
+    fails(queue="orders"),
     lambda s: s("fail").set(queue=s.get_name("orders"), routing_key="order.audited"),
     needs=(EXCHANGES,),
 )
 case(
     "retry_on_topic_exchange",
-    fails(runs=(2, 2, 2)),
+    fails(runs=(2, 2, 2), queue="refunds"),
     lambda s: s("retry_then_fail").set(queue=s.get_name("refunds"), routing_key="refund.eu"),
     needs=(AMQP,),
 )

@@ -37,9 +37,13 @@ RECOVERY_CHANGES = {
     "*.redelivered": ANYTHING,
     "*.delivery_tag": ANYTHING,
     "delivery_info.consumer_tag": ANYTHING,
-    "delivery_info.sqs_message.*": ANYTHING,
+    "delivery_info.sqs_message.MessageId": ANYTHING,
+    "delivery_info.sqs_message.ReceiptHandle": ANYTHING,
+    "delivery_info.sqs_message.*Body": ANYTHING,  # The whole message again, and its checksum.
+    "delivery_info.sqs_message.Attributes.*Timestamp": ANYTHING,
+    "delivery_info.sqs_message.Attributes.SequenceNumber": ANYTHING,
     # The broker would discard or refuse the message.
-    "properties.MessageDeduplicationId": ANYTHING,
+    "*.MessageDeduplicationId": ANYTHING,
     "properties.user_id": ANYTHING,  # Only if it is not the publisher's.
     # The token.
     "headers.deadletters-*": ANYTHING,
@@ -165,7 +169,9 @@ def _compare(
         del changes["headers.timelimit"]
     if original.get("properties.user_id") == "guest":
         del changes["properties.user_id"]
-    if recovered.get("delivery_info.exchange"):
+    old_key, new_key = (fields.get("delivery_info.routing_key") or "" for fields in (original, recovered))
+    is_queue_name = new_key.endswith(f"-{expected.queue}") if expected.queue else new_key and old_key.endswith(new_key)
+    if recovered.get("delivery_info.exchange") or not is_queue_name:
         del changes["delivery_info.exchange"], changes["delivery_info.routing_key"]
 
     for name in sorted(original.keys() | recovered.keys()):

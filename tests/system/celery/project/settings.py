@@ -46,7 +46,13 @@ CELERY_BROKER_TRANSPORT_OPTIONS = {
     "valkey": {"global_keyprefix": f"{NAME}-", "polling_interval": 0.1},
     "classic": {},
     "quorum": {"confirm_publish": True},
-    "sqs": {"region": "eu-west-1", "is_secure": False, "wait_time_seconds": 1, "polling_interval": 0.1},
+    "sqs": {
+        "region": "eu-west-1",
+        "is_secure": False,
+        "wait_time_seconds": 0 if SETUP.pool == "gevent" else 1,  # This pool polls one queue after another.
+        "polling_interval": 0.1,
+        "fetch_message_attributes": {"MessageSystemAttributeNames": ["All"], "MessageAttributeNames": ["All"]},
+    },
 }[SETUP.broker]
 CELERY_RESULT_BACKEND = PROJECT["backend_url"]
 CELERY_RESULT_BACKEND_TRANSPORT_OPTIONS = {"retry_policy": {"max_retries": 0}}  # The default waits for 20 seconds.
@@ -69,6 +75,7 @@ CELERY_TASK_QUEUES = [_build_queue("default")]
 if PROJECT["has_routes"]:
     CELERY_TASK_QUEUES += [
         _build_queue("other"),
+        *([_build_queue("ordered.fifo")] if SETUP.broker == "sqs" else []),
         _build_queue("invoices", _DIRECT, "invoice"),
         _build_queue("orders", _TOPIC, "order.#"),
         _build_queue("refunds", _TOPIC, "refund.#"),
