@@ -29,7 +29,13 @@ from amqp.exceptions import (
 
 from deadletters.connectors import rabbitmq_wire as wire
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
-from deadletters.connectors.celery.messages import ROUTING_HEADER, get_own_token, is_task, restart_task
+from deadletters.connectors.celery.messages import (
+    ARGUMENT_HEADERS,
+    ROUTING_HEADER,
+    get_own_token,
+    is_task,
+    restart_task,
+)
 from deadletters.connectors.options import check_queue_options
 from deadletters.connectors.rabbitmq_headers import Diagnosis, diagnose, get_message_type, remove_failure_headers
 from queues.conf import conf
@@ -50,8 +56,6 @@ REQUEUED_HEADER = "deadletters-requeued"
 """The exchange and routing key of a dead letter that an import has moved to the end of its queue."""
 
 _ID_HEADERS = ("ce-id", "NServiceBus.MessageId")
-_ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
-"""They repeat the arguments of a Celery task as text in which secrets cannot be masked, so they are not stored."""
 _NO_DESTINATION = "Its headers do not name the queue where it failed, and no destination is configured for its queue."
 
 
@@ -320,7 +324,7 @@ class RabbitMQConnector(Connector):
             properties |= route
         message_id = properties.get("message_id")
         if is_task(headers):
-            headers = {name: value for name, value in headers.items() if name not in _ARGUMENT_HEADERS}
+            headers = {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
             message_id = message_id or headers["id"]
         return ImportedMessage(
             body=delivery.body,
@@ -353,7 +357,7 @@ class RabbitMQConnector(Connector):
             properties |= {"routing_keys": diagnosis.routing_keys, "expiration": diagnosis.expiration}
         keys = properties["routing_keys"]
         if is_task(headers):
-            headers, properties["expiration"] = restart_task(headers) | _ARGUMENT_HEADERS, None
+            headers, properties["expiration"] = restart_task(headers), None
             # Celery sends a retry to the queue that the routing key names, unless the worker restores the exchange.
             keys = [message.destination, *keys]
             if diagnosis.routing_keys and diagnosis.exchange and not diagnosis.exchange.startswith("celery_delayed_"):

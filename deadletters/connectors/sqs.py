@@ -14,7 +14,7 @@ from typing import Any
 
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.broker_tasks import close_envelope, open_envelope
-from deadletters.connectors.celery.messages import get_own_token, restart_task
+from deadletters.connectors.celery.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.connectors.options import check_queue_options
 from deadletters.parsing.fingerprints import CUSTOM_KEY
 from queues.conf import conf
@@ -276,7 +276,7 @@ def _convert(
         return replace(
             imported,
             body=body,
-            headers={name: value for name, value in task_headers.items() if name not in ("argsrepr", "kwargsrepr")},
+            headers={name: value for name, value in task_headers.items() if name not in ARGUMENT_HEADERS},
             properties={**imported.properties, **properties, "MessageAttributes": headers},
             token=get_own_token(task_headers, task_headers.get("id")),
             # The name of the SQS queue can have a prefix, and has no dots.
@@ -298,7 +298,7 @@ def _build_request(message: Redelivery) -> dict[str, Any]:
     """Return the arguments of `send_message`, except for the queue."""
     if "envelope" in message.properties:
         # A worker reads the token from the task's headers. It would log the arguments if it had no text for them.
-        added = {TOKEN_HEADER: message.token, "argsrepr": "(...)", "kwargsrepr": "{...}"}
+        added = {TOKEN_HEADER: message.token}
         body = close_envelope(message.body, restart_task(message.headers) | added, message.properties)
         values = message.properties["MessageAttributes"]
     else:

@@ -11,7 +11,7 @@ def ping(payload):
     work.noop(payload)
 
 
-@shared_task(name="bench.fail_on_request")
+@shared_task(name="bench.fail_on_request", acks_late=False)  # Celery's default, unlike that of this project.
 def fail_on_request(payload):
     """A plain Celery task that fails in a worker that has BENCH_FAIL set."""
     work.noop(payload)

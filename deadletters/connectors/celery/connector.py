@@ -29,6 +29,7 @@ from deadletters.connectors.base import (
 )
 from deadletters.connectors.celery.brokers import connect_for_recovery, describe_broker, get_broker_addresses
 from deadletters.connectors.celery.messages import (
+    ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
     ROUTING_HEADER,
     Recovery,
@@ -56,9 +57,6 @@ REPLACEMENT_WARNING = (
 )
 
 _OWN_TASKS = ("deadletters.*", "queues.*")
-_ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
-"""Celery logs these headers. They repeat the arguments as truncated text, in which secrets cannot be masked reliably,
-so they are not stored. Without a replacement, Celery would log arguments that the sender chose to hide."""
 _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
 """kombu adds these to the properties of each message that it receives."""
 _DROPPED_HEADERS = ("CC", "BCC", "x-deduplication-header", "redelivered")
@@ -121,15 +119,17 @@ class CeleryConnector(Connector):
         worker: str = "",
         attempts: int = 0,
         warnings: Sequence[str] = (),
+        is_acknowledged: bool = False,
     ) -> None:
         """Write a message that a worker received to the spool, without decoding it or using the database.
 
         `app` and `queues` are those of the worker. `time_limits` are the hard and soft limit for a recovery.
+        Unless the message `is_acknowledged` already, the record reaches the disk before the broker can forget it.
         """
         body = message.body or b""
         if isinstance(body, str):  # The AMQP client decodes text.
             body = body.encode(message.content_encoding or "utf-8")
-        headers = {name: value for name, value in message.headers.items() if name not in _ARGUMENT_HEADERS}
+        headers = {name: value for name, value in message.headers.items() if name not in ARGUMENT_HEADERS}
         properties = {name: value for name, value in message.properties.items() if name not in _DELIVERY_PROPERTIES}
         properties |= {"content_type": message.content_type, "content_encoding": message.content_encoding}
         if attributes := message.delivery_info.get("sqs_message", {}).get("MessageAttributes"):
@@ -162,7 +162,7 @@ class CeleryConnector(Connector):
             "imported_from": worker,
             "warnings": [*warnings, *([] if queue else [UNKNOWN_QUEUE_WARNING])],
         }
-        self.spool.add(json.dumps(typed_json.encode(record)).encode())
+        self.spool.add(json.dumps(typed_json.encode(record)).encode(), sync=not is_acknowledged)
 
     def confirm(self, *, task_name: str, task_id: str, token: str | None) -> None:
         """Write to the spool that a task has succeeded after a recovery or, without a token, after a redelivery."""
@@ -229,7 +229,7 @@ def _publish(message: Redelivery, publisher: Publisher) -> None:
     }
     if task_id := _get_task_id(message):
         # These headers also override the fields in the body of a protocol 1 message.
-        headers = restart_task(headers) | _ARGUMENT_HEADERS | {RECOVERED_TASK_HEADER: task_id}
+        headers = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}
         headers["timelimit"] = original.get("time_limits") or headers["timelimit"]
     headers[TOKEN_HEADER] = message.token
     body = message.body

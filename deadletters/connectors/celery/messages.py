@@ -16,6 +16,10 @@ REPLACEMENT_HEADER = "deadletters-replacement-id"
 ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
 
+ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
+"""Celery logs these headers. They repeat the arguments as truncated text, in which secrets cannot be masked reliably,
+so they are not stored. Without a replacement, Celery would log arguments that the sender chose to hide."""
+
 # With quorum queues, Celery delays a task in a series of exchanges, and puts the delay in front of the routing key.
 _DELAY_EXCHANGE = "celery_delayed_"
 _DELAY_PREFIX = re.compile(r"^(([01]\.){28})+")
@@ -29,7 +33,7 @@ def is_task(headers: Mapping[str, Any]) -> bool:
 def restart_task(headers: Mapping[str, Any]) -> dict[str, Any]:
     """Return the headers with which a task runs at once, with all its retries and the time limits of its code."""
     fresh_start = {"retries": 0, "eta": None, "expires": None, "timelimit": [None, None]}
-    return {**headers, **fresh_start, RECOVERED_TASK_HEADER: headers.get("id")}
+    return {**headers, **fresh_start, **ARGUMENT_HEADERS, RECOVERED_TASK_HEADER: headers.get("id")}
 
 
 class Recovery(NamedTuple):

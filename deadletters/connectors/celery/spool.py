@@ -29,18 +29,24 @@ class Spool:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.dropped_count = 0
+        self._is_in_outage = False
         self._unwritten: dict[str, bytes] = {}
 
-    def add(self, content: bytes) -> None:
-        """Store a record durably. If the disk cannot be written, keep it in memory for this process to import."""
+    def add(self, content: bytes, *, sync: bool = False) -> None:
+        """Store a record. If the disk cannot be written, keep it in memory for this process to import.
+
+        The record outlives the process. With `sync`, or during an outage, it also outlives a power cut. Otherwise it is
+        about to be imported, and waiting for the disk would hold up the whole worker.
+        """
         name = f"{time.time_ns()}-{uuid4().hex}"
         temporary = self.directory / f"{name}.tmp"
         try:
             self.prepare_directory()
             with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
                 file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
+                if sync or self._is_in_outage:
+                    file.flush()
+                    os.fsync(file.fileno())
             temporary.rename(temporary.with_suffix(".json"))  # If a power cut undoes this, the file is imported later.
         except OSError as error:
             if has_room := sum(map(len, self._unwritten.copy().values())) < MAX_UNWRITTEN_BYTES:
@@ -50,6 +56,14 @@ class Spool:
             log.error("spool_write_failed", error=str(error), is_kept_in_memory=has_room)
             with suppress(OSError):
                 temporary.unlink()
+
+    def set_outage(self, is_in_outage: bool) -> None:
+        """Say whether imports are failing. When they begin to, the records so far are forced to the disk."""
+        has_begun = is_in_outage and not self._is_in_outage
+        self._is_in_outage = is_in_outage
+        for name in self._list_files() if has_begun else ():
+            with suppress(OSError), (self.directory / name).open("rb") as file:
+                os.fsync(file.fileno())
 
     def has_records(self) -> bool:
         return bool(self._unwritten or any(self._list_files()))

@@ -57,6 +57,7 @@ class SpoolImporter(threading.Thread):
                     next_idle_import = time.monotonic() + IDLE_IMPORT_SECONDS
                 except ConnectorError:  # `run_import` has logged it.
                     has_failed = True
+                self.connector.spool.set_outage(has_failed)
                 with suppress(Error):
                     connection.close()
             if not is_last_pass:

@@ -225,6 +225,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     worker=self.hostname,
                     attempts=retries + 1 if isinstance(retries, int) else 1,
                     warnings=warnings,
+                    is_acknowledged=self.acknowledged,
                 )
             elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
                 connector.confirm(task_name=self.type, task_id=str(self.id), token=self.recovery.token)

@@ -20,6 +20,7 @@ from deadletters.checks import check_celery_spool
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.celery.brokers import describe_broker
+from deadletters.connectors.celery.spool import Spool
 from deadletters.connectors.celery.worker import CHORD_WARNING, ERRBACK_WARNING
 from deadletters.connectors.importer import run_import
 from deadletters.letters import services
@@ -329,6 +330,19 @@ def test_deployment_check_warns_about_a_temporary_spool(celery, connect, directo
     connect(celery, spool_dir=directory)
 
     assert [message.id for message in check_celery_spool()] == ["deadletters.W006"] * is_temporary
+
+
+def test_records_are_forced_to_the_disk_if_the_broker_still_has_the_message_and_during_an_outage(tmp_path, monkeypatch):
+    spool, sizes = Spool(tmp_path), []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: sizes.append(os.fstat(descriptor).st_size))
+
+    spool.add(b"1")
+    spool.add(b"22", sync=True)
+    assert sizes == [2]
+
+    spool.set_outage(True)
+    spool.add(b"333")
+    assert sorted(sizes[1:]) == [1, 2, 3]
 
 
 def test_failures_are_imported_from_memory_if_the_spool_cannot_be_written(celery):
