@@ -230,7 +230,7 @@ class RabbitMQConnector(Connector):
 
     def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
         with closing(self._connect()) as session, suppress(OSError, AMQPError):  # `fetch` explains the error.
-            return sum(session.inspect(queue).message_count for queue in self.queues)
+            return sum(int(session.inspect(queue).message_count) for queue in self.queues)
         return None
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002

@@ -139,7 +139,8 @@ def _read_field(stream: BytesIO, kind: str, depth: int) -> tuple[Any, Any]:
         if not depth:
             raise ValueError("The headers are nested too deeply.")
         content = _read_bytes(stream, "I")
-        stream, items, types = BytesIO(content), {}, {}
+        stream, types = BytesIO(content), {}
+        items: dict[Any, Any] = {}
         while stream.tell() < len(content):
             key = _as_text(_read_bytes(stream, "B")) if kind == "F" else len(items)
             items[key], item_type = _read_field(stream, stream.read(1).decode(), depth - 1)
