@@ -24,6 +24,7 @@ from queues.testing import drain
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.rabbitmq import FIELDS, Topology, encode_table
 from tests.support.workers import eventually
+from tests.system.connectors import test_celery
 from tests.system.worker.cluster import start_cluster
 
 pytestmark = pytest.mark.slow
@@ -392,6 +393,31 @@ def test_celery_task_starts_afresh_and_can_be_retried_and_confirmed(broker, lea)
         assert get_own_token(message.headers, task["id"])
 
     assert_fails_again(broker, lea, import_letter(broker), reject)
+
+
+def test_expired_celery_task_runs_and_is_confirmed_by_a_capturing_worker(broker, lea, tmp_path, monkeypatch):
+    config = f"""
+        [connectors.source]
+        backend = "{broker.config["BACKEND"]}"
+        options = {{url = "{broker.url}", queues = ["{broker.dlq}"]}}
+        [connectors.celery]
+        backend = "deadletters.connectors.celery.CeleryConnector"
+    """
+    monkeypatch.setattr(test_celery, "CONFIG", config)
+    broker.queue("dlq")
+    with closing(test_celery.Worker(tmp_path, broker.url, {})) as worker:
+        worker.send("record", "ready")
+        eventually(worker.get_records, "the worker is ready")
+        death = {"queue": worker.queue, "reason": "expired", "count": 1, "original-expiration": "0"}
+        task = {"task": "record", "id": str(uuid4()), "expires": "2020-01-01T00:00:00+00:00", "x-death": [death]}
+        broker.publish("", broker.dlq, b'[["late"], {}, {}]', task, content_type="application/json")
+        letter = import_letter(broker)
+        assert get_warnings(letter) == []  # Its queue has a consumer, so it is not a delay queue.
+
+        recover_and_drain(letter, lea)
+
+        eventually(DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).exists, "it is confirmed")
+        assert worker.get_records() == {"ready", "late"}
 
 
 def test_message_that_could_expire_unnoticed_gets_a_warning(broker):
