@@ -14,7 +14,7 @@ from deadletters.core.wakeups import DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search
 from deadletters.letters.services import retention
-from deadletters.models import IdempotencyKey
+from deadletters.models import IdempotencyKey, MessageSuccess
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from queues import wakeups
@@ -51,9 +51,10 @@ def roll_up_counts() -> None:
 
 @shared_task(name="deadletters.cleanup", ignore_result=True)
 def cleanup() -> None:
-    """Delete old trend data and idempotency keys, and age the state of new groups."""
+    """Delete old trend data, idempotency keys and successes, and age the state of new groups."""
     rollup.cleanup()
     IdempotencyKey.objects.expired().delete()
+    MessageSuccess.objects.expired().delete()
 
 
 @shared_task(name="deadletters.check_alerts", ignore_result=True)

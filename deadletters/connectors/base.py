@@ -92,7 +92,8 @@ class Batch:
     Attributes:
         receipts: Redelivered messages that their consumer has processed successfully. A string is a receipt's token.
         successes: The identities of messages that succeeded without a token, for example because the broker delivered
-            them twice. Their unrecovered letters get a warning that the work has been done.
+            them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
+            imported later.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
         warnings: Sentences about a problem with the source that does not stop the import. The Sources page shows them.
@@ -146,6 +147,8 @@ class Connector:
         runs_in_consumers: Whether failures and receipts come from the consumers themselves, and not from a broker.
             One message can be seen by both kinds of connector, so each kind accepts the tokens of the other.
         supports_edits: Whether `redeliver` can send an edited body.
+        carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
+            enough to prove that the recovery has failed.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
             its receipt arrives or times out. Otherwise it becomes Redelivered (unconfirmed) immediately.
     """
@@ -155,6 +158,7 @@ class Connector:
     imports_exclusively: ClassVar[bool] = True
     runs_in_consumers: ClassVar[bool] = False
     supports_edits: ClassVar[bool] = True
+    carries_tokens: ClassVar[bool] = True
     sends_receipts: bool = False
 
     def __init__(self, name: str) -> None:

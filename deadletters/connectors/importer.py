@@ -168,9 +168,10 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 
 def _store(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
+    if batch.successes or (batch.messages and receipts):
+        lock_imports(connector, batch.messages)
     if batch.messages and receipts:
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
-        lock_imports(connector, batch.messages)
         tokens = find_tokens([*(each.token for each in batch.messages), *(each.token for each in receipts)])
         list(DeadLetter.objects.filter(pk__in=[each.dead_letter_id for each in tokens.values()]).locked().values("pk"))
     stored = store_or_salvage(connector, batch.messages)

@@ -22,7 +22,8 @@ log = structlog.get_logger(__name__)
 
 # "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 _FIND_TOKENS_SQL = """
-SELECT t.secret, t.id, t.cycle, l.dead_letter_id, l.source_table, l.message_type, l.first_dead_lettered_at,
+SELECT t.secret, t.id, t.cycle, t.occurrence_number, t.item_id,
+       l.dead_letter_id, l.source_table, l.message_type, l.first_dead_lettered_at,
        (SELECT max(s.succeeded_at) FROM deadletters_recovery_tokens s
          WHERE s.dead_letter_id = l.dead_letter_id AND s.edited_version IS NOT DISTINCT FROM t.edited_version
            AND l.origin IS NOT NULL)
@@ -41,6 +42,8 @@ class IssuedToken(NamedTuple):
 
     id: int
     cycle: int
+    occurrence_number: int
+    item_id: UUID | None
     dead_letter_id: UUID
     source: str
     message_type: str

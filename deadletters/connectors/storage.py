@@ -2,15 +2,16 @@
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from functools import cache
 from hashlib import sha256
 from typing import Any, NamedTuple
 from uuid import UUID, uuid5
 
+from django.contrib.postgres.aggregates import ArrayAgg
 from django.db import connection, transaction
 from django.db.models import F, Q
 from django.db.models.functions import Now
@@ -25,7 +26,7 @@ from deadletters.connectors.sightings import BROKER, WORKER, Sightings
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
-from deadletters.models import ConnectorState, DeadLetter
+from deadletters.models import ConnectorState, DeadLetter, MessageSuccess
 from deadletters.parsing.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from queues import hooks
@@ -45,6 +46,7 @@ _NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 _MAX_INTEGER = 2**31 - 1
 _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
+_MAX_CLOCK_SKEW = timedelta(minutes=1)
 _MAX_NOTICE_LENGTH = 1_000
 _MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100
 
@@ -57,7 +59,7 @@ SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destinat
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
        l.original_id, coalesce(l.origin ->> 'side', CASE l.origin ->> 'label' WHEN 'Celery' THEN 'worker' END),
        (l.origin -> 'sightings')::text, l.occurrence_count,
-       l.last_recovery_at
+       l.last_recovery_at, l.current_item_id
   FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
  ORDER BY l.dead_letter_id
@@ -95,6 +97,7 @@ class _Letter(NamedTuple):
     sightings_json: str | None
     occurrence_count: int
     last_recovery_at: datetime | None
+    current_item_id: UUID | None
 
     @property
     def sightings(self) -> Sightings:
@@ -149,6 +152,28 @@ class _Entry:
             return None
         return letter.sightings.pair(self.side, self.message.token, self.import_key)
 
+    def describe_recovery(self, letter: _Letter, token: IssuedToken | None, connector: Connector) -> dict[str, Any]:
+        """Return the keys that tell `deadletters_import` which recovery of the letter has failed, if any."""
+        if token:
+            return {
+                "token_id": token.id,
+                "token_cycle": token.cycle,
+                "ends_recovery": True,
+                "item_id": token.item_id,
+                "recovered_number": token.occurrence_number,
+            }
+        failed_at, recovered_at = self.message.failed_at, letter.last_recovery_at
+        delay = failed_at - recovered_at if failed_at and recovered_at else timedelta(0)
+        if delay < -_MAX_CLOCK_SKEW:
+            return {}  # Another copy of the message, which failed before the recovery.
+        # A run must count the failure, but the recovered copy may have succeeded, so the letter keeps that warning.
+        is_proof = letter.source == connector.name and not connector.carries_tokens and delay >= timedelta(0)
+        return {
+            "ends_recovery": is_proof,
+            "item_id": letter.current_item_id,
+            "recovered_number": letter.occurrence_count,
+        }
+
     def is_redelivery_of(self, letter: _Letter, connector: Connector) -> bool:
         """Return True if this is the letter's own message.
 
@@ -182,12 +207,20 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     results: dict[int, StoredMessage] = {}
     lock_imports(connector, messages)
     tokens = find_tokens((message.token for message in messages), connector)
-    pending = [
+    pending = entries = [
         _Entry.build(index, message, tokens.get(parse_token(message.token)), connector)
         for index, message in enumerate(messages)
     ]
     while pending:  # Each pass stores at least the first entry.
         pending = _store_distinct(connector, pending, results)
+
+    successes = MessageSuccess.objects.filter(source_id__in=[entry.source_ids[0] for entry in entries])
+    sources = dict(successes.values_list("source_id").annotate(names=ArrayAgg("connector")))
+    _warn_about_success(
+        results[entry.index].dead_letter_id
+        for entry in entries
+        if (names := sources.get(entry.source_ids[0])) and (connector.name in names or entry.side == BROKER)
+    )
 
     counts = Counter(result.outcome for result in results.values())
     if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:
@@ -215,15 +248,27 @@ def _identify_broker_task(connector: Connector, message: ImportedMessage) -> tup
     return identify_task(message.headers, message.body, message.properties.get("content_type"))
 
 
-@transaction.atomic
 def record_successes(connector: Connector, identities: Sequence[str]) -> None:
-    """Warn on the unrecovered letters of messages that have succeeded without a token. See `Batch.successes`."""
+    """Warn on the letters of messages that have succeeded without a token, and remember the messages for later letters.
+
+    The caller has called `lock_imports`, so that a concurrent import of the failure cannot miss the success.
+    """
     if not identities:
         return
-    source_ids = [_get_source_id(_escape(identity)) for identity in identities]
+    source_ids = list({_get_source_id(_escape(identity)) for identity in identities})
+    MessageSuccess.objects.bulk_create(
+        [MessageSuccess(source_id=source_id, connector=connector.name) for source_id in source_ids],
+        update_conflicts=True,
+        unique_fields=["source_id", "connector"],
+        update_fields=["imported_at"],
+    )
     ids = [row[0] for row in fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])]
     sources = Q(source_table=connector.name) | (Q(origin__side=BROKER) if connector.runs_in_consumers else Q())
-    letters = DeadLetter.objects.filter(sources, pk__in=ids).unrecovered()
+    _warn_about_success(DeadLetter.objects.filter(sources, pk__in=ids).values_list("pk", flat=True))
+
+
+def _warn_about_success(letter_ids: Iterable[UUID]) -> None:
+    letters = DeadLetter.objects.filter(pk__in=list(letter_ids), origin__isnull=False).unrecovered()
     for letter_id, stored_origin in letters.locked().values_list("pk", "origin"):
         origin = stored_origin or {}
         if SUCCESS_WARNING not in (warnings := origin.get("warnings", [])):
@@ -312,10 +357,7 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
             "import_key": entry.import_key,
             "is_new": not letter,
             "keeps_message": bool(token) or is_foreign,
-            "token_id": token and token.id,
-            "token_cycle": token and token.cycle,
-            # Some sources cannot carry a token. If a source sends receipts, it can.
-            "ends_recovery": bool(token or (letter and not is_foreign and not connector.sends_receipts)),
+            **(entry.describe_recovery(letter, token, connector) if letter else {}),
         }
         rows.append(row)
         bodies.append(entry.message.body)

@@ -81,6 +81,8 @@ class WebhookConnector(Connector):
         problem = f"The webhook answered with status {status}. {reason}".strip()
         if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
             raise NotReady(problem)
+        if status >= HTTPStatus.BAD_GATEWAY:  # A proxy has given up, but the service may still be working.
+            raise PublishUnconfirmed(problem)
         if status == HTTPStatus.REQUEST_TIMEOUT or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise ConnectorError(problem)
         raise Terminal(problem)

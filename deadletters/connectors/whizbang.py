@@ -52,6 +52,7 @@ class WhizbangConnector(Connector):
 
     label = "Whizbang"
     supports_edits = False
+    carries_tokens = False
 
     def __init__(self, name: str, *, url: str, schema: str = "public", release_held: bool = False) -> None:
         super().__init__(name)

@@ -3,7 +3,7 @@
 from deadletters.models.activity import LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.alerts import Alert, AlertKind, AlertRule
 from deadletters.models.api import IdempotencyKey
-from deadletters.models.connectors import ConnectorState
+from deadletters.models.connectors import ConnectorState, MessageSuccess
 from deadletters.models.groups import (
     FailureGroup,
     GroupAlias,
@@ -62,6 +62,7 @@ __all__ = [
     "ItemState",
     "LegalHold",
     "LetterSearchEntry",
+    "MessageSuccess",
     "MinuteTotal",
     "Note",
     "Occurrence",

@@ -1,6 +1,13 @@
 """The import state of connectors."""
 
+from datetime import timedelta
+from typing import Self
+
 from django.db import models
+from django.db.models.functions import Now
+
+SUCCESS_LIFETIME = timedelta(days=14)
+"""The longest that SQS keeps a message in a dead-letter queue."""
 
 
 class ConnectorState(models.Model):
@@ -46,3 +53,26 @@ class ConnectorState(models.Model):
         if self.last_error_at is None:
             return False
         return self.last_import_at is None or self.last_error_at > self.last_import_at
+
+
+class MessageSuccessQuerySet(models.QuerySet["MessageSuccess"]):
+    def expired(self) -> Self:
+        return self.filter(imported_at__lt=Now() - SUCCESS_LIFETIME)
+
+
+class MessageSuccess(models.Model):
+    """One of `Batch.successes`, kept in case the message's failure is imported later. The cleanup task deletes it."""
+
+    id = models.BigAutoField(primary_key=True)
+    source_id = models.UUIDField()
+    connector = models.CharField(max_length=50)
+    imported_at = models.DateTimeField(db_default=Now())
+
+    objects = MessageSuccessQuerySet.as_manager()
+
+    class Meta:
+        db_table = "deadletters_message_successes"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+        constraints = [models.UniqueConstraint(name="deadletters_successes_message", fields=["source_id", "connector"])]
+        indexes = [models.Index(name="deadletters_successes_oldest", fields=["imported_at"])]

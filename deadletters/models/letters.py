@@ -407,6 +407,7 @@ class RecoveryToken(models.Model):
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
         sent_at: When the other system accepted the message, or it became unknown whether it has the message.
         failed_at: When the message last failed, by the source's clock if possible.
+        copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
         confirmed_at: When a receipt arrived.
         succeeded_at: When the message last succeeded, if its receipt said so.
     """
@@ -423,6 +424,7 @@ class RecoveryToken(models.Model):
     issued_at = models.DateTimeField()
     sent_at = models.DateTimeField(null=True)
     failed_at = models.DateTimeField(null=True)
+    copy_failed_at = models.DateTimeField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
 

@@ -28,6 +28,33 @@ BEGIN
      WHERE l.origin IS NOT NULL;
 END $$;
 
+-- Takes back the queued recoveries of letters that have failed for another reason, unless a drainer may have sent them.
+--
+-- Locks: streams, messages, then occurrences and items. The caller has locked the letters.
+CREATE FUNCTION deadletters_withdraw_unsent(p_letters uuid[], p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_unsent uuid[];
+BEGIN
+    SELECT array_agg(w.dead_letter_id) INTO v_unsent
+      FROM wh_outbox w, deadletters_get_token(w.dead_letter_id, w.cycle) t
+     WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND w.lease_token IS NULL AND NOT w.suspect
+       AND num_nonnulls(t.sent_at, t.failed_at, t.confirmed_at) = 0
+       AND NOT EXISTS (SELECT FROM wh_streams s
+                        WHERE s.queue = 'wh_outbox' AND s.stream_id = w.stream_id AND s.lease_token IS NOT NULL);
+    IF v_unsent IS NULL THEN
+        RETURN;
+    END IF;
+    v_unsent := deadletters_withdraw_wh_outbox(v_unsent, p_now);
+    UPDATE deadletters_occurrences o SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL
+     WHERE o.id = ANY (deadletters_latest_occurrences(v_unsent))
+       AND NOT EXISTS (SELECT FROM deadletters_recovery_tokens t
+                        WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
+                          AND coalesce(t.sent_at, t.failed_at) IS NOT NULL);
+    UPDATE deadletters_recovery_items
+       SET state = 'skipped', reason = 'changed', sent_at = NULL, delayed_until = NULL, ended_at = p_now
+     WHERE dead_letter_id = ANY (v_unsent) AND state = 'sent';
+END $$;
+
 -- Creates and reopens the letters of imported messages.
 --
 -- A reopened letter keeps its body. With keeps_message, it also keeps its original headers and destination.
@@ -35,6 +62,7 @@ END $$;
 --
 -- p_messages: array of objects, at most one per letter, built by connectors/storage.py. token_id and token_cycle are set
 --     if the letter was matched by a token. ends_recovery: the failure is that of this token, or else of the latest.
+--     For item_id and recovered_number, see deadletters_record_failures.
 -- p_bodies: the bytes of each message, in the same order.
 -- Locks: as deadletters_record_failures. The caller has locked the existing letters.
 CREATE FUNCTION deadletters_import(
@@ -44,28 +72,33 @@ DECLARE
     v_failures jsonb;
 BEGIN
     -- RabbitMQ repeats the time of the first failure, which says nothing about the order of this one.
-    UPDATE deadletters_recovery_tokens t SET failed_at = greatest(t.failed_at, f.failed_at)
-      FROM (SELECT token.id, CASE WHEN m.failed_at > l.first_dead_lettered_at THEN m.failed_at ELSE p_now END AS failed_at
+    UPDATE deadletters_recovery_tokens t
+       SET failed_at = greatest(t.failed_at, CASE WHEN f.ends_recovery THEN f.failed_at END),
+           copy_failed_at = greatest(t.copy_failed_at, CASE WHEN f.ends_recovery IS NOT TRUE THEN f.failed_at END)
+      FROM (SELECT token.id, m.ends_recovery,
+                   CASE WHEN m.failed_at > l.first_dead_lettered_at THEN m.failed_at ELSE p_now END AS failed_at
               FROM jsonb_to_recordset(p_messages) AS m(
-                   dead_letter_id uuid, token_id bigint, ends_recovery boolean, failed_at timestamptz)
+                   dead_letter_id uuid, is_new boolean, token_id bigint, ends_recovery boolean, failed_at timestamptz)
              CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
              CROSS JOIN LATERAL (
                    SELECT coalesce(m.token_id, max(t.id + 0)) AS id FROM deadletters_recovery_tokens t
                     WHERE t.dead_letter_id = m.dead_letter_id) token
-             WHERE m.ends_recovery) f
+             WHERE NOT m.is_new) f
      WHERE t.id = f.id;
+    PERFORM deadletters_withdraw_unsent(array_agg(m.dead_letter_id), p_now)
+       FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, is_new boolean) WHERE NOT m.is_new HAVING count(*) > 0;
 
     WITH messages AS MATERIALIZED (
         SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
                keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
-               event_data text, metadata jsonb, origin jsonb,
+               event_data text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
                generation text, fingerprint text, fingerprint_version smallint), unnest(p_bodies)) AS m(
                dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, error_line, message_type,
-               destination, stream_id, event_data, metadata, origin, failure_reason, error_text, failure_detail,
-               failed_at, attempts, generation, fingerprint, fingerprint_version, body)
+               destination, stream_id, event_data, metadata, origin, item_id, recovered_number, failure_reason,
+               error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, body)
     ), created AS (
         INSERT INTO wh_dead_letters (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
@@ -106,12 +139,12 @@ BEGIN
           FROM messages m
          WHERE l.dead_letter_id = ANY (ARRAY(SELECT dead_letter_id FROM messages WHERE NOT is_new))
            AND l.dead_letter_id = m.dead_letter_id
-        RETURNING l.dead_letter_id, m.is_new, m.failure_detail, m.import_key, m.token_cycle, l.current_item_id AS item_id
+        RETURNING l.dead_letter_id, m.is_new, m.failure_detail, m.import_key, m.token_cycle, m.item_id, m.recovered_number
     )
     SELECT jsonb_agg(f) INTO v_failures
       FROM (SELECT * FROM reopened
             UNION ALL
-            SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL FROM messages WHERE is_new) f;
+            SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
 END $$;
 

@@ -103,7 +103,7 @@ END $$;
 -- This replaces an earlier timeout or unconfirmed redelivery. If the previous occurrence has been purged, the
 -- failure is compared with the fingerprint in the item.
 --
--- p_reopened: array of {dead_letter_id, item_id}. item_id is the item that sent the message, if any.
+-- p_reopened: array of {dead_letter_id, item_id, import_key, recovered_number}; see deadletters_record_failures.
 -- In the queries, b is the occurrence before the recovery and n is the new occurrence.
 -- Locks: occurrences, then items. The caller has locked the letters.
 CREATE FUNCTION deadletters_record_failed_recoveries(p_reopened jsonb, p_now timestamptz)
@@ -135,11 +135,13 @@ BEGIN
       FROM (SELECT b.id, CASE WHEN deadletters_failed_again(b, n.cause, n.error_text, n.error_fingerprint,
                                                             n.error_fingerprint_version)
                               THEN 'failed_again' ELSE 'failed_differently' END AS outcome
-              FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid)
+              FROM jsonb_to_recordset(p_reopened) AS m(dead_letter_id uuid, import_key uuid, recovered_number integer)
              CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = m.dead_letter_id LIMIT 1) l
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
-                    WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count - 1 LIMIT 1) b
+                    WHERE e.dead_letter_id = m.dead_letter_id
+                      AND e.number = CASE WHEN m.import_key IS NULL THEN l.occurrence_count - 1 ELSE m.recovered_number END
+                    LIMIT 1) b
              CROSS JOIN LATERAL (
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) n
@@ -160,6 +162,7 @@ END $$;
 --     cause, failure_reason, fingerprint, fingerprint_version: the letter's; see deadletters_find_undecided.
 --     item_id: the run item that sent the message.
 --     last_reported_error, import_key: for the occurrence.
+--     recovered_number: with an import_key, the occurrence whose recovery has failed, if any.
 --     token_cycle: the cycle in which the message failed, if that may be earlier than the letter's.
 -- Locks: the streams of given-up letters, then subjects, occurrences and items. The caller has locked the letters.
 CREATE FUNCTION deadletters_record_failures(p_failures jsonb, p_now timestamptz) RETURNS void
@@ -170,7 +173,8 @@ DECLARE
 BEGIN
     SELECT array_agg(f.dead_letter_id), jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
       INTO v_letters, v_recoveries
-      FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean, item_id uuid);
+      FROM jsonb_to_recordset(p_failures) AS f(
+           dead_letter_id uuid, is_new boolean, item_id uuid, import_key uuid, recovered_number integer);
     PERFORM deadletters_apply_policies(deadletters_find_undecided(p_failures, p_now), p_now);
     PERFORM deadletters_write_occurrences(p_failures);
     PERFORM deadletters_write_subjects(p_failures);

@@ -138,7 +138,9 @@ BEGIN
           LEFT JOIN LATERAL deadletters_evaluate_policy(
                d.dead_letter_id, d.cause, d.failure_reason, d.recovery_attempts,
                -- The cooldown starts with the import, so that an old backlog is not sent back at once.
-               greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz), p_policies) p ON true
+               greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz), p_policies) p
+               -- An imported letter has another cause only if its redelivery failed. An operator must look at that.
+               ON d.origin IS NULL OR d.cause = 'imported'
     LOOP
         dead_letter_id := l.dead_letter_id;
         max_recoveries := l.max_recoveries;

@@ -79,9 +79,9 @@ LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (
         SELECT FROM deadletters_recovery_tokens t
-         WHERE t.dead_letter_id = p_token.dead_letter_id AND t.failed_at IS NOT NULL
+         WHERE t.dead_letter_id = p_token.dead_letter_id AND num_nonnulls(t.failed_at, t.copy_failed_at) > 0
            AND CASE WHEN p_is_outbox THEN t.id >= p_token.id
-                    ELSE coalesce(t.failed_at > p_token.succeeded_at, t.id > p_token.id) END);
+                    ELSE coalesce(greatest(t.failed_at, t.copy_failed_at) > p_token.succeeded_at, t.id > p_token.id) END);
 END $$;
 
 -- Records receipts. A repeated receipt changes nothing, unless it has a later time.

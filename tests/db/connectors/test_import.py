@@ -7,6 +7,7 @@ from uuid import uuid4
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connection
+from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.connectors import Batch, ConnectorError, salvage
@@ -17,18 +18,20 @@ from deadletters.models import (
     ConnectorState,
     DeadLetter,
     FailureGroup,
+    MessageSuccess,
     RecoveryPolicy,
     RecoveryStatus,
     SourceCount,
     SubjectCount,
 )
+from deadletters.tasks import cleanup
 from queues import Subject, handles, on_dead_letter, send
 from queues.core.exceptions import InvalidSetting
 from queues.core.failures.failure import Failure
 from queues.hooks import subscribe
 from queues.testing import drain
 from tests.support import shell
-from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
+from tests.support.connectors import MemoryConnector, build_message, configure_memory_connector, recover_and_drain
 
 
 def get_subjects(letter):
@@ -128,6 +131,17 @@ def test_success_without_a_token_adds_one_warning_and_cancels_the_automatic_retr
     assert letter.origin["warnings"] == [SUCCESS_WARNING]
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
     assert "warnings" not in other.origin
+
+
+def test_success_is_remembered_for_its_own_source_and_for_a_limited_time(memory):
+    store_batch(memory, Batch(successes=["old"]))
+    MessageSuccess.objects.update(imported_at=Now() - timedelta(days=15))
+    store_batch(memory, Batch(successes=["a", "a"]))
+    store_batch(MemoryConnector("other"), Batch(successes=["b"]))
+
+    cleanup()
+
+    assert [memory.add(identity=name).get_warnings() for name in ("a", "b", "old")] == [[SUCCESS_WARNING], [], []]
 
 
 def test_hostile_content_is_stored(memory):

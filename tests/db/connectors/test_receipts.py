@@ -279,6 +279,71 @@ def test_late_receipt_does_not_hide_the_failure_of_a_later_recovery(worker, oper
     assert (get_state(), item_counts(run_id)) == ((OPEN, 1), {"failed_again": 1})
 
 
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_late_failure_belongs_to_the_recovery_of_its_token(worker, operator, is_sent):
+    worker.add()
+    first_run, _ = send_in_run(worker, operator)
+    time_out()
+    second_run = start_run(operator)
+    dispatch_runs(5)
+    if is_sent:
+        drain("wh_outbox")
+
+    worker.fail_again(worker.redelivered[0])
+    drain("wh_outbox")
+
+    assert (get_state(), len(worker.redelivered)) == ((OPEN, is_sent), 1 + is_sent)
+    assert item_counts(first_run) == {"failed_again": 1}
+    assert item_counts(second_run) == {"sent" if is_sent else "skipped": 1}
+    if is_sent:
+        worker.fail_again(worker.redelivered[1])
+        assert (get_state(), item_counts(second_run)) == ((OPEN, 0), {"failed_again": 1})
+
+
+@pytest.mark.parametrize("carries_tokens", [True, False])
+@pytest.mark.parametrize("is_old", [True, False])
+def test_failure_without_a_token_does_not_prove_the_outcome_of_a_recovery(worker, operator, carries_tokens, is_old):
+    queue, failed_at = get_connector("queue"), timezone.now() - timedelta(hours=1)
+    queue.carries_tokens = carries_tokens
+    queue.add(identity="a", failed_at=failed_at)
+    run_id, _ = send_in_run(queue, operator)
+
+    queue.add(identity="a", failure_id="2", failed_at=failed_at + timedelta(seconds=1) if is_old else timezone.now())
+
+    outcome = "redelivered" if is_old else "failed_again"
+    assert get_state() == (OPEN, carries_tokens or is_old)
+    assert (get_outcomes(), item_counts(run_id)) == ([outcome, None], {outcome: 1})
+
+
+def test_old_copy_withdraws_a_recovery_that_has_not_been_sent(worker, operator):
+    worker.add(identity="a")
+    run_id = start_run(operator)
+    dispatch_runs(5)
+
+    letter = worker.add(identity="a", failure_id="2", failed_at=timezone.now() - timedelta(hours=1))
+    drain("wh_outbox")
+
+    assert (get_state(), worker.redelivered, item_counts(run_id)) == ((OPEN, 0), [], {"skipped": 1})
+    assert not letter.occurrences.exclude(recovery_sent_at=None).exists()
+    assert confirm_recovery(send_in_run(worker, operator)[1]) == letter.pk
+
+
+@pytest.mark.parametrize(("events", "arrivals"), [("SF", "SF"), ("SF", "FS"), ("FS", "FS")])
+def test_receipt_does_not_hide_a_later_failure_without_a_token(worker, operator, events, arrivals):
+    worker.add(identity="a")
+    _, token = send_in_run(worker, operator)
+    times = {event: timezone.now() for event in events}
+    batches = {
+        "S": Batch(receipts=[Receipt(token=token, succeeded_at=times["S"])]),
+        "F": Batch(messages=[build_message(identity="a", failure_id="2", failed_at=times["F"])]),
+    }
+
+    for event in arrivals:
+        store_batch(worker, batches[event])
+
+    assert get_state() == ((OPEN, 1) if events == "SF" else (RECOVERED, 0))
+
+
 def test_failure_after_a_receipt_is_kept_when_both_overtake_the_outbox(worker, operator):
     worker.redeliver = lambda message: (confirm_recovery(message.token), worker.fail_again(message))
 
@@ -325,6 +390,9 @@ def test_receipts_of_a_batch_take_a_constant_number_of_queries(worker, operator)
 @pytest.mark.django_db(transaction=True)
 def test_upgrade_sends_queued_recoveries_and_warns_about_sent_ones(worker, operator):
     sent, queued = recover_and_drain(worker.add(), operator), worker.add()
+    done = recover_and_drain(worker.add(), operator)
+    confirm_recovery(worker.redelivered[1].token)
+    worker.fail_again(worker.redelivered.pop())
     services.recover(dead_letter_id=queued.pk, user=operator)
 
     try:
@@ -337,7 +405,7 @@ def test_upgrade_sends_queued_recoveries_and_warns_about_sent_ones(worker, opera
     assert (confirm_recovery(old_token), confirm_recovery(new_token)) == (None, queued.pk)
     DeadLetter.objects.update(redelivered_at=Now() - timedelta(days=1))
     timeouts.sweep()
-    assert len(sent.get_warnings()) == 1
+    assert len(sent.get_warnings()) == len(done.get_warnings()) == 1
 
 
 def test_redeliveries_of_a_batch_take_a_constant_number_of_queries(worker, operator):

@@ -131,10 +131,12 @@ def test_protocol_1_task_in_a_queue_with_another_name_is_paired(connectors):
     assert DeadLetter.objects.get().destination == "prod-orders"
 
 
-def test_success_in_a_worker_warns_on_the_brokers_letter(connectors):
-    report("queue")
+@pytest.mark.parametrize("is_success_first", [False, True])
+def test_success_in_a_worker_warns_on_the_brokers_letter(connectors, is_success_first):
+    steps = [lambda: report("queue"), lambda: store_batch(connectors["worker"], Batch(successes=["1"]))]
 
-    store_batch(connectors["worker"], Batch(successes=["1"]))
+    for step in reversed(steps) if is_success_first else steps:
+        step()
 
     assert SUCCESS_WARNING in DeadLetter.objects.get().origin["warnings"]
 

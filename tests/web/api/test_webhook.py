@@ -7,12 +7,14 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from django.db.models.functions import Now
 
 from deadletters.connectors import Redelivery
 from deadletters.connectors.webhook import WebhookConnector
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.exceptions import NotReady, PublishUnconfirmed
+from queues.models import OutboxMessage
 from queues.testing import drain
 from tests.support.api import WEBHOOK_SECRET
 from tests.support.launcher import get_free_port
@@ -158,6 +160,17 @@ def test_only_server_errors_are_retried(webhook, redeliver, status, expected):
 
     assert redeliver().recovery_status == expected
     assert len(webhook.requests) == 1
+
+
+@pytest.mark.parametrize("status", [502, 504, 524])
+def test_gateway_error_is_not_retried_and_leaves_a_warning(webhook, redeliver, status):
+    webhook.status = status
+    letter = redeliver()
+
+    OutboxMessage.objects.update(scheduled_for=Now())
+    drain("wh_outbox")
+
+    assert (len(webhook.requests), len(letter.get_warnings())) == (1, 1)
 
 
 def test_refusal_reopens_the_letter_with_the_masked_reason(webhook, redeliver):

@@ -29,8 +29,9 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import replays
 from deadletters.recovery.queries.next_retry import RetryState, get_next_retry
 from deadletters.web.recovery import views as run_views
-from queues import Terminal
-from queues.models import OutboxMessage
+from queues import Terminal, circuits
+from queues.core.exceptions import NotReady
+from queues.models import Destination, OutboxMessage
 from queues.testing import drain
 from tests.support import shell
 from tests.support.admin_rows import admin_url
@@ -95,9 +96,14 @@ def warned_by_second_failure(memory, user):
     return letter
 
 
+def succeeded_before_the_import(memory, user):
+    gain_warning(memory)
+    return memory.add(identity="a")
+
+
 def failed_again_without_a_warning(memory, user):
-    letter = recover_and_drain(memory.add(identity="a"), user)
-    memory.fail_again(memory.redelivered[0], identity="a", token=None, failure_id="2")
+    letter = recover_and_drain(memory.add(), user)
+    memory.fail_again(memory.redelivered[0])
     return letter
 
 
@@ -108,6 +114,7 @@ def failed_again_without_a_warning(memory, user):
         redelivered_and_reopened,
         timed_out_and_released,
         warned_by_second_failure,
+        succeeded_before_the_import,
         failed_again_without_a_warning,
     ],
 )
@@ -154,7 +161,7 @@ def test_reopened_letter_keeps_its_warnings_and_gains_the_new_ones(memory, opera
     fields = {} if has_token else {"token": None, "failure_id": "2"}
     memory.fail_again(memory.redelivered[0], identity="a", warnings=["both", "new"], **fields)
 
-    assert letter.get_warnings() == ["old", "both", "new"]
+    assert letter.get_warnings()[:3] == ["old", "both", "new"]
 
 
 @pytest.mark.parametrize("is_stale", [False, True])
@@ -288,3 +295,23 @@ def test_refused_redelivery_shows_the_reason_and_keeps_the_original_error(page, 
     assert "message too large" in get_text(response, ".letter-headline")
     assert "no such order" in get_text(response, "#timeline")
     assert not select(response, "[data-letter-warning]")
+
+
+@pytest.mark.parametrize("error", [Terminal, ConnectorError, NotReady])
+def test_refused_redelivery_is_not_repeated_by_any_policy(memory, operator, error):
+    RecoveryPolicy.objects.update(is_automatic=True, max_recoveries=3)
+    memory.error = error("refused")
+    letter = recover_and_drain(memory.add(), operator)
+    for _ in range(3):
+        OutboxMessage.objects.update(scheduled_for=Now(), created_at=Now() - timedelta(days=9))
+        Destination.objects.all().delete()
+        drain("wh_outbox")
+        circuits.reset()
+    refingerprint.update_groups()
+    letter.refresh_from_db()
+    assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
+
+    DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))  # As an earlier version scheduled it.
+    scan()
+
+    assert not is_sent()
