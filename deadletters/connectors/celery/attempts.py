@@ -35,6 +35,7 @@ RETRY_NOT_SENT_WARNING = (
     "The task asked for a retry, but Celery did not publish one. If the task's class sends retries in another way, "
     "recovery runs the task twice."
 )
+REUSED_ID_WARNING = "Before it failed, the task sent itself again with the same ID. That message may do the work."
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
 _MAX_DEPTH = 20
 
@@ -72,26 +73,31 @@ class Outcome:
 
 @dataclass
 class Attempt:
-    """Collects Celery's signals about one task, for as long as `observe()` is active."""
+    """Collects Celery's signals about one task, for as long as `observe()` is active.
+
+    Attributes:
+        is_retried: A retry of the task was published.
+        has_reused_id: Another message was published with the task's name and ID.
+        earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
+            while it handles a lost connection has one for all its life.
+    """
 
     task_name: str
     task_id: str
     recovery: Recovery | None
     outcome: Outcome | None = None
-    published_ids: set[str] = field(default_factory=set)
-    """The IDs of the messages for the same task that were published meanwhile."""
+    is_retried: bool = False
+    has_reused_id: bool = False
+    earlier_error: BaseException | None = None
 
     @contextmanager
     def observe(self) -> Iterator[None]:
+        self.earlier_error = sys.exception()
         previous = _current.set(self)
         try:
             yield
         finally:
             _current.reset(previous)
-
-    @property
-    def is_retried(self) -> bool:
-        return self.task_id in self.published_ids
 
 
 class Report(NamedTuple):
@@ -185,7 +191,8 @@ def _leave_chord(task: Task, task_id: str, **_: Any) -> None:
 def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
     if attempt := _get_attempt(task, task_id):
         # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
-        attempt.outcome = _find_outcome(attempt, task, state, retval, sys.exception())
+        error = None if sys.exception() is attempt.earlier_error else sys.exception()
+        attempt.outcome = _find_outcome(attempt, task, state, retval, error)
 
 
 def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_: Any) -> None:
@@ -203,7 +210,7 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     attempt = _current.get()
     if attempt is None or (recovery := attempt.recovery) is None:
         return
-    task_id = _get_id(headers, body)
+    task_id = str(_get_fields(headers, body).get("id"))
     if task_id in (attempt.task_id, recovery.task_id) or _contains_signature(body, recovery.task_id):
         headers.update({TOKEN_HEADER: recovery.token, RECOVERED_TASK_HEADER: recovery.task_id})
         if recovery.is_replacement or (sender, task_id) != (attempt.task_name, attempt.task_id):
@@ -213,11 +220,13 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
 def _record_retry(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     attempt = _current.get()
     if attempt and sender == attempt.task_name:
-        attempt.published_ids.add(_get_id(headers, body))
+        fields = _get_fields(headers, body)
+        attempt.is_retried |= bool(fields.get("retries"))
+        attempt.has_reused_id |= str(fields.get("id")) == attempt.task_id
 
 
-def _get_id(headers: dict[str, Any], body: Any) -> str:
-    return str((body if isinstance(body, dict) else headers).get("id"))  # Protocol 1 or 2.
+def _get_fields(headers: dict[str, Any], body: Any) -> dict[str, Any]:
+    return body if isinstance(body, dict) else headers  # Protocol 1 or 2.
 
 
 def _contains_signature(value: Any, task_id: str | None, depth: int = _MAX_DEPTH) -> bool:
@@ -250,13 +259,14 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
     if isinstance(own_error, Ignore):
         return Outcome(states.RETRY if _was_raised_in(own_error, Task.replace) else states.IGNORED)
     if isinstance(own_error, Retry):
-        if attempt.published_ids:  # The retry has another ID.
+        if attempt.has_reused_id:  # The task has reset its count of retries.
             return Outcome(states.RETRY)
         return Outcome.from_error(own_error, RETRY_NOT_SENT_WARNING)
     # Celery reports these two like errors of the task if it cannot encode the result or publish the next task.
     is_done = isinstance(own_error, EncodeError | OperationalError) and state is not None
     is_done = is_done and not _was_raised_in(own_error, task.run, task.before_start)
-    outcome = Outcome.from_error(own_error, *([WORK_DONE_WARNING] if is_done else []))
+    warnings = [WORK_DONE_WARNING] * is_done + [REUSED_ID_WARNING] * attempt.has_reused_id
+    outcome = Outcome.from_error(own_error, *warnings)
     if outcome.failure and error and error is not own_error:
         detail = {**outcome.failure.detail, "error while handling the failure": format_summary(error)}
         return replace(outcome, failure=replace(outcome.failure, detail=detail))

@@ -56,7 +56,6 @@ REPLACEMENT_WARNING = (
     "original task, and repeats any work that was done."
 )
 
-_OWN_TASKS = ("deadletters.*", "queues.*")
 _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
 """kombu adds these to the properties of each message that it receives."""
 _DROPPED_HEADERS = ("CC", "BCC", "x-deduplication-header", "redelivered")
@@ -96,7 +95,7 @@ class CeleryConnector(Connector):
                 raise ValueError(f"{option} must be a list of strings.")
         if not isinstance(shutdown_seconds, int | float) or not 0 <= shutdown_seconds <= 3600:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
-        self.exclude = (*_OWN_TASKS, *exclude)
+        self.exclude = ("deadletters.*", *exclude)
         self.spool = Spool(Path(spool_dir or conf().journal_dir / f"spool-{name}"))
         self.shutdown_seconds = shutdown_seconds
         self.broker_aliases = frozenset(broker_aliases)

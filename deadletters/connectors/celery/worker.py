@@ -17,7 +17,7 @@ from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
 from celery import Task, states
 from celery.concurrency import get_implementation, thread
 from celery.concurrency.base import BasePool
-from celery.exceptions import NotRegistered, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import NotRegistered, Reject, TimeLimitExceeded, WorkerLostError
 from celery.utils.imports import symbol_by_name
 from celery.worker import WorkController, state
 from celery.worker.consumer import Consumer
@@ -77,8 +77,7 @@ class ObservingPool(BasePool):  # type: ignore[misc]
     def apply_async(self, target: Callable[..., Any], args: Any = None, kwargs: Any = None, **options: Any) -> Any:
         request = getattr(options.get("callback"), "__self__", None)
         if isinstance(request, CapturingRequest):
-            has_time_limit = bool(options.get("timeout") or self.options.get("timeout"))
-            on_escape = partial(request.on_escape, has_time_limit)
+            on_escape = partial(request.on_escape, options.get("timeout") or self.options.get("timeout"))
             target = ObservedTrace(target, request.create_attempt(), request.get_spool_directory(), on_escape)
             options["callback"] = request.on_result
         return super().apply_async(target, args, kwargs, **options)
@@ -94,6 +93,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     consumer: "CapturingConsumer"
     running: ClassVar[set["CapturingRequest"]] = set()
     outcome: Outcome | None = None
+    on_kill: Callable[[], None] | None = None
+    """Ends a task whose greenlet Celery is killing. eventlet's pool does that before Celery sends its event."""
     is_interrupted = False
     is_recorded = False
 
@@ -127,12 +128,24 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.end(Outcome(states.SUCCESS))
         return self.on_success(result)
 
-    def on_escape(self, has_time_limit: bool, error: BaseException, outcome: Outcome) -> None:
+    def on_escape(self, time_limit: float | None, error: BaseException, outcome: Outcome) -> None:
         """Handle an exception that the pool will discard, or with which it will stop the worker."""
-        if has_time_limit and type(error).__module__ == "gevent.timeout":
-            return  # The pool calls `on_timeout`.
-        self.end(outcome)
-        self.record(is_queued=not self.acknowledged)
+        if time_limit and type(error).__module__ == "gevent.timeout":  # The pool calls `on_timeout` for any of these.
+            if getattr(error, "seconds", None) != time_limit:
+                self.end(outcome)
+        elif self.on_kill and type(error).__name__ == "GreenletExit":
+            self.on_kill()
+        else:
+            self.end(outcome)
+            self.record(is_queued=not self.acknowledged)
+
+    def terminate(self, *args: Any, **kwargs: Any) -> Any:
+        self.on_kill = partial(self.end, Outcome(states.REVOKED))
+        return super().terminate(*args, **kwargs)
+
+    def cancel(self, *args: Any, **kwargs: Any) -> Any:
+        self.on_kill = self.interrupt
+        return super().cancel(*args, **kwargs)
 
     def on_failure(self, exc_info: ExceptionInfo, *args: Any, **kwargs: Any) -> Any:
         error = exc_info.exception
@@ -164,8 +177,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         super().acknowledge()
 
     def reject(self, requeue: bool = False) -> None:
-        if self.time_start is None and (error := sys.exception()):  # Such as an ETA that is out of range.
-            self.end(_describe_error(error))
+        if self.time_start is None:  # For example, its ETA is out of range.
+            self.end(_describe_error(sys.exception() or Reject("The worker rejected the task before it started.")))
         if requeue and not self.acknowledged:
             self.outcome = Outcome(states.RETRY)
         self.record(is_queued=_keeps_rejected(self.message) and not self.acknowledged)
@@ -187,7 +200,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def interrupt(self) -> None:
         """End a task that the worker abandons. It is lost if Celery acknowledges it, which gevent's pool also does."""
-        self.is_interrupted = self.outcome is None
+        self.is_interrupted |= self.outcome is None
         failure = Failure(message="The worker cancelled the task, because it shut down or lost its broker.")
         self.end(Outcome(states.FAILURE, failure, FailureReason.LEASE_EXPIRED, (UNKNOWN_OUTCOME_WARNING,)))
 
@@ -309,11 +322,16 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     def update_strategies(self) -> None:
         CapturingRequest.consumer = self
         for name, task in self.app.tasks.items():
-            if not self.connector.is_excluded(name):
+            if not self.is_excluded(name):
                 task.Request = _extend(task.Request, CapturingRequest)
                 if task.Strategy != Task.Strategy:
                     self.connector.tasks_with_own_strategy.add(name)
         super().update_strategies()
+
+    def is_excluded(self, task_name: str) -> bool:
+        """Return True for our own tasks too. A project's task can have a name that begins with "queues"."""
+        task = self.app.tasks.get(task_name)
+        return self.connector.is_excluded(task_name) or (task is not None and task.__module__.startswith("queues."))
 
     def get_queues(self) -> Sequence[Any]:
         """Return the queues that this worker consumes, or consumed last if it is reconnecting or shutting down."""
@@ -351,7 +369,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         with _log_errors():
             fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
-            if not self.connector.is_excluded(task_name):
+            if not self.is_excluded(task_name):
                 self.connector.capture(
                     message,
                     attribution(error),

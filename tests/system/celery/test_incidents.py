@@ -235,3 +235,25 @@ def test_a_broadcast_on_redis_is_recovered_with_a_warning(deploy):  # 5764
     project.deployment.fix()
 
     assert project.recover(task_id).recovery_status == RecoveryStatus.RECOVERED
+
+
+def test_failures_that_resemble_a_retry_a_time_limit_or_our_own_tasks_are_captured(deploy):  # 4827
+    project = Project(deploy, Setup("gevent"))
+    errors = {"crawl": "Retry", "reuse_id": "CardDeclined", "own_timeout": "0.1 s", "queues.sync_agents": "Declined"}
+
+    letters = {name: project.wait_for_letter(project.send(name)) for name in errors}
+
+    assert all(error in letters[name].error_text.splitlines()[0] for name, error in errors.items())
+    assert [bool(letter.origin.get("warnings")) for letter in letters.values()] == [True, True, False, False]
+
+
+@pytest.mark.parametrize("pool", ["gevent", "eventlet"])
+def test_a_terminated_greenlet_is_neither_a_failure_nor_a_success(deploy, pool):  # 9440
+    project = Project(deploy, Setup(pool))
+    project.wait_for("task_postrun", project.send("terminate"))
+    task_id = project.send("fail_then_terminate")
+
+    letter = project.recover(task_id)
+
+    assert (letter.recovery_status, "was revoked" in letter.error_text) == (RecoveryStatus.PENDING, True)
+    assert DeadLetter.objects.count() == 1

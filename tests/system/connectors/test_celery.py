@@ -1,4 +1,4 @@
-"""The Celery connector with real workers. A worker is slow to start, so each test takes one through several cases."""
+"""The Celery connector in the stand-alone project. `tests/system/celery` checks its rules in other set-ups."""
 
 import json
 import os
@@ -12,16 +12,16 @@ from uuid import uuid4
 
 import pytest
 from celery import Celery, current_app
+from celery.app.trace import build_tracer
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
-from kombu import Exchange, Queue
 
 from deadletters.checks import check_celery_spool
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
+from deadletters.connectors.celery.attempts import Attempt, ObservedTrace
 from deadletters.connectors.celery.brokers import describe_broker
 from deadletters.connectors.celery.spool import Spool
-from deadletters.connectors.celery.worker import CHORD_WARNING, ERRBACK_WARNING
 from deadletters.connectors.importer import run_import
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
@@ -41,7 +41,7 @@ subject_rules = [{subject = "order", id = "args[0].id"}, {subject = "cart", id =
 
 [connectors.source]
 backend = "deadletters.connectors.celery.CeleryConnector"
-options = {spool_dir = "${TEST_DIR}/spool", exclude = ["excluded.*"]}
+options = {spool_dir = "${TEST_DIR}/spool"}
 """
 
 
@@ -99,7 +99,7 @@ class Worker:
     def recover(self, task_id, user):
         """Recover a task's letter, and return the letter once it has an outcome."""
         letter = DeadLetter.objects.get(source_id=task_id)
-        assert services.recover(dead_letter_id=letter.pk, user=user).is_sent
+        assert services.recover(dead_letter_id=letter.pk, user=user, acknowledge_warnings=True).is_sent
         self.send(DRAIN_TASK, "wh_outbox")
         settled = DeadLetter.objects.filter(pk=letter.pk).exclude(recovery_status=RecoveryStatus.RECOVERING)
         return eventually(settled.first, "the recovery has an outcome")
@@ -115,12 +115,8 @@ class Worker:
 
 
 @pytest.fixture
-def worker(request, tmp_path, settings, connect):
-    if getattr(request, "param", "valkey") == "rabbitmq":
-        broker = request.getfixturevalue("rabbitmq_url"), {}
-    else:
-        broker = settings.CELERY_BROKER_URL, settings.CELERY_BROKER_TRANSPORT_OPTIONS
-    with closing(Worker(tmp_path, *broker)) as worker:
+def worker(tmp_path, settings, connect):
+    with closing(Worker(tmp_path, settings.CELERY_BROKER_URL, settings.CELERY_BROKER_TRANSPORT_OPTIONS)) as worker:
         connect(worker)
         yield worker
 
@@ -199,63 +195,22 @@ class CreatesFile:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("worker", ["valkey", "rabbitmq"], indirect=True)
-def test_exactly_the_final_failures_are_captured_and_can_be_recovered(worker, lea, tmp_path):
-    exhausted, interrupted = FailureReason.MAX_ATTEMPTS_EXCEEDED, FailureReason.LEASE_EXPIRED
+def test_each_kind_of_failure_has_its_reason_and_our_own_tasks_have_no_letter(worker, tmp_path):
     expected = {
-        "retry": (exhausted, "Still broken"),
-        "unpicklable": (exhausted, "LocalError"),
-        "reject": (exhausted, "Not for us"),
-        "requeue_too_late": (exhausted, "Already acknowledged"),
-        "soft_limit": (interrupted, "SoftTimeLimitExceeded"),
-        "hard_limit": (interrupted, "TimeLimitExceeded"),
-        "crash": (interrupted, "WorkerLostError"),
-        "unregistered": (FailureReason.UNKNOWN, "NotRegistered"),
+        "unpicklable": FailureReason.MAX_ATTEMPTS_EXCEEDED,
+        "soft_limit": FailureReason.LEASE_EXPIRED,
+        "unregistered": FailureReason.UNKNOWN,
     }
-    task_ids = {name: worker.send(name) for name in expected}
-    for name in ("retry_once", "crash_once", "requeue_once", "ignore", "excluded.fail", "deadletters.removed"):
+    for name in (*expected, "deadletters.removed", DRAIN_TASK):  # The last one fails, because it needs an argument.
         worker.send(name)
-    worker.send(DRAIN_TASK)  # One of our own tasks, with an argument missing.
-    worker.send("charge", {"id": 0}, expires=datetime.now(UTC) - timedelta(days=1))
-    unreadable = [b"[[1", pickle.dumps(CreatesFile(tmp_path / "unpickled")), b'{"not": "a task"}', b"\xff"]
-    worker.send_bytes(unreadable[0], "application/json", task="record", id=str(uuid4()))
-    worker.send_bytes(unreadable[1], "application/x-python-serialize", task="record", id=str(uuid4()))
-    worker.send_bytes(unreadable[2], "application/json")
-    worker.send_bytes(unreadable[3], "application/json", compression="application/x-gzip")
-    signature = worker.app.signature("record", ["callback"], queue=worker.queue, immutable=True)
-    in_chord = worker.send("charge", {"id": 1}, chord=signature, group_id=str(uuid4()))
-    with_errback = worker.send("charge", {"id": 2}, link_error=signature, priority=3)
-    # A named exchange hides the queue's name, and this task uses the old protocol.
-    routed = str(uuid4())
-    with worker.app.producer_or_acquire() as producer:
-        queue = Queue(worker.queue, Exchange(f"{worker.queue}.topic", "topic"), "shop.#")
-        queue(producer.channel).declare()
-        body = {"task": "charge", "id": routed, "args": [{"id": 3}], "kwargs": {}}
-        producer.publish(body, exchange=queue.exchange, routing_key="shop.charge")
-
-    records = {"retry_once", "crash_once", "requeue_once", "custom request", "callback"}
-    eventually(lambda: worker.get_records() == records, "the other tasks succeed")
-    eventually(DeadLetter.objects.filter(message_type="retry").exists, "the retries are exhausted")
+    refused = pickle.dumps(CreatesFile(tmp_path / "unpickled"))
+    worker.send_bytes(refused, "application/x-python-serialize", task="record", id=str(uuid4()))
     worker.wait_until_imported()
 
-    assert DeadLetter.objects.count() == Occurrence.objects.count() == len(expected) + len(unreadable) + 3
-    assert set(DeadLetter.objects.values_list("destination", flat=True)) == {worker.queue}
-    for name, (reason, error) in expected.items():
-        letter = DeadLetter.objects.get(message_type=name)
-        assert letter.failure_reason == reason, name
-        assert error in letter.error_text.splitlines()[0], name
-    undecoded = DeadLetter.objects.filter(failure_reason=FailureReason.SERIALIZATION_ERROR)
-    assert {bytes(letter.envelope_raw) for letter in undecoded} == set(unreadable)
+    reasons = dict(DeadLetter.objects.values_list("message_type", "failure_reason"))
+    assert reasons == {**expected, "record": FailureReason.SERIALIZATION_ERROR}
+    assert bytes(DeadLetter.objects.get(message_type="record").envelope_raw) == refused
     assert not (tmp_path / "unpickled").exists()
-    assert DeadLetter.objects.get(source_id=in_chord).origin["warnings"] == [CHORD_WARNING]
-    assert DeadLetter.objects.get(source_id=with_errback).origin["warnings"] == [ERRBACK_WARNING]
-
-    retried = worker.recover(task_ids["retry"], lea)
-    assert list(retried.occurrences.values_list("attempts", flat=True)) == [3, 3]
-    assert worker.recover(undecoded.get(envelope_raw=unreadable[2]).source_id, lea).occurrences.count() == 2
-    worker.fix()
-    for task_id in (with_errback, routed):
-        assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.RECOVERED
 
 
 def test_recovery_resets_the_retry_count_and_the_times(celery, lea):
@@ -343,6 +298,18 @@ def test_records_are_forced_to_the_disk_if_the_broker_still_has_the_message_and_
     spool.set_outage(True)
     spool.add(b"333")
     assert sorted(sizes[1:]) == [1, 2, 3]
+
+
+def test_an_exception_that_the_process_was_already_handling_is_not_the_outcome_of_a_task():
+    with Celery(set_as_current=False, fixups=[]) as app:
+        task = app.task(uuid4, name="succeed", shared=False)
+        trace = ObservedTrace(build_tracer(task.name, task, app=app), Attempt(task.name, "id", None), "")
+        try:
+            raise ConnectionError("Celery forks pool processes while it handles this")
+        except ConnectionError:
+            trace("id", [], {}, {"id": "id", "delivery_info": {}})
+
+    assert trace.attempt.outcome.state == "SUCCESS"
 
 
 def test_failures_are_imported_from_memory_if_the_spool_cannot_be_written(celery):

@@ -235,6 +235,14 @@ def terminate(self):
     hang_until_fixed()
 
 
+@task(bind=True)
+def fail_then_terminate(self):
+    if is_first_run(self):
+        fail_until_fixed()
+    app.control.revoke(self.request.id, terminate=True)
+    hang_until_fixed()
+
+
 def wait_for_release(*args, fails=False):
     while not (DIRECTORY / "released").exists():
         time.sleep(0.05)
@@ -259,6 +267,32 @@ def retry_too_late(self):
 def raise_retry():
     """Like a task whose class drops a retry because it holds a lock."""
     fail_until_fixed(Retry("Nothing was published"))
+
+
+@task(bind=True)
+def crawl(self, is_first=True):
+    """Sends another task of its own name, which is not the retry that it then asks for."""
+    if is_first and not is_fixed():
+        self.delay(is_first=False)
+        raise Retry("Nothing was published")
+
+
+@task(bind=True)
+def reuse_id(self, is_first=True):
+    if is_first and not is_fixed():
+        self.apply_async(kwargs={"is_first": False}, task_id=self.request.id)
+        raise CardDeclined("After sending the next page")
+
+
+@task(time_limit=600)
+def own_timeout():
+    import gevent
+
+    with gevent.Timeout(0.1):
+        hang_until_fixed()
+
+
+task(fail, name="queues.sync_agents")
 
 
 @task(bind=True)
