@@ -30,9 +30,11 @@ class ImportedMessage:
         identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
             destination and body reopens the letter. Never derive it from the content. Without it, every import creates
             a letter.
+        variant: Anything else that makes two messages with one identity different, such as their routing keys.
         token: The value of `Redelivery.token`, if the message carries one.
         failure_id: Distinguishes failures that have the same identity and token. A failure that matches an earlier one
-            in all three is ignored, which makes it safe to import a batch twice.
+            in all three is ignored, which makes it safe to import a batch twice. None means that the source cannot
+            tell failures apart. A match is then ignored only while its letter still awaits recovery.
         is_first_fetch: The source knows that it has not handed out this failure before, so it is never ignored.
         headers: Values can be strings, bytes, numbers, booleans, None, datetimes, lists and dictionaries. Their types
             are preserved.
@@ -53,8 +55,9 @@ class ImportedMessage:
     unrecoverable_reason: str = ""
     consumer_queue: str = ""
     identity: str | None = None
+    variant: str = ""
     token: str | None = None
-    failure_id: str = ""
+    failure_id: str | None = ""
     is_first_fetch: bool = False
     headers: Mapping[str, Any] = field(default_factory=dict)
     properties: Mapping[str, Any] = field(default_factory=dict)
@@ -96,8 +99,10 @@ class Batch:
             imported later.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
+        acknowledged_cursor: Replaces `cursor` once `acknowledge` has returned.
         warnings: Sentences about a problem with the source that does not stop the import. The Sources page shows them.
             Repeat them in every import for as long as they apply, in an empty batch if necessary.
+        warnings_if_interrupted: Further warnings, which apply only if the previous import failed or was killed.
         is_incomplete: The source has failures that this import cannot fetch, so it must not be shown as up to date.
     """
 
@@ -106,7 +111,9 @@ class Batch:
     successes: Sequence[str] = ()
     cursor: Any = None
     acknowledge: Callable[[], object] | None = None
+    acknowledged_cursor: Any = None
     warnings: Sequence[str] = ()
+    warnings_if_interrupted: Sequence[str] = ()
     is_incomplete: bool = False
 
 

@@ -11,7 +11,7 @@ from uuid import uuid4
 
 import structlog
 from django.db import Error, transaction
-from django.db.models import Q, QuerySet
+from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
 
 from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
@@ -62,8 +62,10 @@ def run_import(
         ConnectorError: The import failed. Batches that were already committed are kept.
     """
     try:
+        is_unfinished = Q(lease_id__isnull=False) | Q(last_import_at=None) | Q(last_import_at__lt=F("started_at"))
+        was_interrupted = ConnectorState.objects.filter(is_unfinished, name=connector.name).exists()
         with _lease(connector) as state:
-            return _import_batches(connector, state, seconds, on_progress)
+            return _import_batches(connector, state, seconds, on_progress, was_interrupted=was_interrupted)
     except ImportRunning:
         raise
     except Exception as error:
@@ -105,12 +107,15 @@ def _import_batches(
     state: QuerySet[ConnectorState],
     seconds: float | None,
     on_progress: Callable[[int], object] | None,
+    *,
+    was_interrupted: bool,
 ) -> ImportResult:
     started_at, start = database_now(), time.monotonic()
     result, is_incomplete = ImportResult(), False
     with closing(connector.fetch(get_cursor(connector))) as batches:
         for batch in batches:
-            if warnings := [text for text in map(_clean, batch.warnings) if text not in result.warnings]:
+            reported = [*batch.warnings, *(batch.warnings_if_interrupted if was_interrupted else ())]
+            if warnings := [text for text in map(_clean, reported) if text not in result.warnings]:
                 result.warnings += warnings
                 _save_warnings(state, warnings, keep_since=started_at - WARNING_LIFETIME)
             # A batch is stored even if the lease was lost, because returning it to a broker counts as a delivery.
@@ -120,6 +125,8 @@ def _import_batches(
                     state.update(cursor=batch.cursor)
             if batch.acknowledge:
                 batch.acknowledge()
+            if batch.acknowledged_cursor is not None:
+                state.update(cursor=batch.acknowledged_cursor)
             if on_progress:
                 on_progress(len(batch.messages))
             is_incomplete |= batch.is_incomplete

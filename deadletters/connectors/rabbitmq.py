@@ -6,11 +6,14 @@ would hold messages of unknown total size, and return the rest when the import s
 """
 
 import os
+import re
 import time
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
+from hashlib import sha256
 from ssl import CERT_REQUIRED
 from typing import Any
 from urllib.parse import urlsplit
@@ -29,6 +32,7 @@ from amqp.exceptions import (
 
 from deadletters.connectors import rabbitmq_wire as wire
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.broker_tasks import identify_task
 from deadletters.connectors.celery.messages import (
     ARGUMENT_HEADERS,
     ROUTING_HEADER,
@@ -37,7 +41,13 @@ from deadletters.connectors.celery.messages import (
     restart_task,
 )
 from deadletters.connectors.options import check_queue_options
-from deadletters.connectors.rabbitmq_headers import Diagnosis, diagnose, get_message_type, remove_failure_headers
+from deadletters.connectors.rabbitmq_headers import (
+    Diagnosis,
+    diagnose,
+    get_message_type,
+    has_retry_loop,
+    remove_failure_headers,
+)
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
@@ -51,11 +61,19 @@ ACK_TIMEOUT_SECONDS = 20
 RISKY_DELIVERY_COUNTS = range(10, 20)
 """Close to RabbitMQ's default limit of 20. A higher count is the one that the message reached where it failed."""
 QUEUE_CACHE_SECONDS = 5
+MAX_LOOKUP_BYTES = 200
+"""RabbitMQ truncates an error that quotes longer names, and fails if the cut is inside a character."""
 
 REQUEUED_HEADER = "deadletters-requeued"
 """The exchange and routing key of a dead letter that an import has moved to the end of its queue."""
 
+REPEAT_WARNING = (
+    "An import was interrupted after it had stored a message with this body. This may be the same failure again, "
+    "so check that it has not been recovered already."
+)
+
 _ID_HEADERS = ("ce-id", "NServiceBus.MessageId")
+_RETRY_HEADER = re.compile("retry|retries|attempt", re.IGNORECASE)
 _NO_DESTINATION = "Its headers do not name the queue where it failed, and no destination is configured for its queue."
 
 
@@ -64,7 +82,7 @@ class _Delivery:
     """A message that was taken from a dead-letter queue and is not acknowledged yet.
 
     Attributes:
-        is_repeat: An earlier import may have taken it. RabbitMQ 4 also says so if it was requeued before it failed.
+        is_repeat: An earlier import may have taken it. RabbitMQ 4 also says so if a quorum queue rejected it.
         delivery_count: How often it was returned to a quorum queue. On RabbitMQ 4, that can be the one where it failed.
     """
 
@@ -78,6 +96,10 @@ class _Delivery:
     routing_key: str
     is_repeat: bool
     delivery_count: int
+
+    @cached_property
+    def checksum(self) -> str:
+        return sha256(self.queue.encode() + self.body).hexdigest()[:16]
 
 
 class _Session:
@@ -121,6 +143,11 @@ class _Session:
         """Return the number of consumers, or None if there is certainly no such queue."""
         if not queue or len(queue.encode()) > MAX_NAME_BYTES:
             return None
+        # A producer chooses these names, and looking up some of them makes RabbitMQ close the connection.
+        quoted = f"{queue}{self.connection.virtual_host}"
+        is_too_long = len(quoted.encode()) > MAX_LOOKUP_BYTES and not quoted.isascii()
+        if is_too_long or queue.replace("\n", "").replace("\r", "").startswith("amq.rabbitmq.reply-to"):
+            return 0
         if time.monotonic() > self._cached_at + QUEUE_CACHE_SECONDS:
             self._consumers, self._cached_at = {}, time.monotonic()
         if queue not in self._consumers:
@@ -147,12 +174,14 @@ class _Session:
             return None
         info, encoded, body = message.delivery_info, message.properties["encoded"], bytes(message.body or b"")
         headers, properties = wire.decode_properties(encoded)
+        count = headers.get("x-delivery-count")
+        if headers.get(wire.UNREADABLE_HEADER) == encoded:  # So is its count. A copy has readable properties.
+            count, properties = RISKY_DELIVERY_COUNTS.start, {"delivery_mode": 2}
         match headers.pop(REQUEUED_HEADER, None):
             case [str(exchange), str(routing_key)]:
                 is_repeat = True
             case _:
                 exchange, routing_key, is_repeat = info["exchange"], info["routing_key"], info["redelivered"]
-        count = headers.get("x-delivery-count")
         return _Delivery(
             queue=queue,
             tag=info["delivery_tag"],
@@ -233,8 +262,13 @@ class RabbitMQConnector(Connector):
             return sum(int(session.inspect(queue).message_count) for queue in self.queues)
         return None
 
-    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
-        """Yield the messages that are in the queues now. The queues take turns, so that a backlog delays no other."""
+    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+        """Yield the messages that are in the queues now. The queues take turns, so that a backlog delays no other.
+
+        The cursor counts, by checksum, the messages that were stored and may not have been acknowledged.
+        """
+        unsettled: Counter[str] = Counter(cursor)
+        is_complete = True
         backlogs = deque(_Backlog(queue) for queue in self.queues)
         errors = []
         while backlogs:
@@ -242,7 +276,8 @@ class RabbitMQConnector(Connector):
                 try:
                     while backlogs:
                         backlog = backlogs.popleft()
-                        yield from self._fetch_batch(session, backlog)
+                        yield from self._fetch_batch(session, backlog, unsettled)
+                        is_complete &= not backlog.consumers
                         if backlog.remaining:
                             backlogs.append(backlog)
                 except (OSError, AMQPError) as error:  # The other queues continue on a new connection.
@@ -251,8 +286,10 @@ class RabbitMQConnector(Connector):
                     errors.append(self._describe_queue_error(backlog.queue, error))
         if errors:
             raise ConnectorError(" ".join(errors))
+        if unsettled.total() and is_complete:
+            yield Batch(cursor={})  # They did not return, so they had been acknowledged.
 
-    def _fetch_batch(self, session: _Session, backlog: _Backlog) -> Iterator[Batch]:
+    def _fetch_batch(self, session: _Session, backlog: _Backlog, unsettled: Counter[str]) -> Iterator[Batch]:
         if backlog.remaining is None:
             backlog.measure(session)
         deliveries = self._take_batch(session, backlog)
@@ -262,16 +299,33 @@ class RabbitMQConnector(Connector):
             unstored.clear()
             if deliveries:
                 session.channel.basic_ack(deliveries[-1].tag, multiple=True)
+                session.ping()  # This fails if the broker has closed the channel and taken the messages back.
                 # The broker passes these on to a quorum queue in steps, and drops the rest if the channel closes.
                 session.wait_for_consumers(backlog.queue, backlog.consumers, seconds=ACK_TIMEOUT_SECONDS)
 
-        messages = [self._convert(session, delivery) for delivery in deliveries]
-        warnings = _describe_risks(backlog, deliveries, messages)
-        if not (messages or warnings):
+        if not (deliveries or backlog.consumers):
             return
+        queue, checksums = backlog.queue, Counter(delivery.checksum for delivery in deliveries)
+        is_counted = any(0 < delivery.delivery_count < RISKY_DELIVERY_COUNTS.stop for delivery in deliveries)
+        consumer_warning = f'"{queue}" has another consumer. The messages that it takes are not imported.'
+        limit_warning = (
+            f'"{queue}" counts deliveries, including those to an interrupted import. Remove its delivery limit, '
+            "at which RabbitMQ discards a message. RabbitMQ 4 sets a limit of 20 by default."
+        )
+        messages = []
         try:
+            for delivery in deliveries:
+                may_be_stored = delivery.is_repeat and unsettled[delivery.checksum] > 0
+                unsettled[delivery.checksum] -= may_be_stored
+                messages.append(self._convert(session, delivery, may_be_stored=may_be_stored))
             yield Batch(
-                messages=messages, acknowledge=acknowledge, warnings=warnings, is_incomplete=backlog.consumers > 0
+                messages=messages,
+                cursor=unsettled + checksums,
+                acknowledge=acknowledge,
+                acknowledged_cursor=+unsettled,
+                warnings=[consumer_warning] if backlog.consumers else [],
+                warnings_if_interrupted=[limit_warning] if is_counted else [],
+                is_incomplete=backlog.consumers > 0,
             )
         finally:
             with suppress(OSError, AMQPError):
@@ -310,7 +364,7 @@ class RabbitMQConnector(Connector):
         session.channel.basic_ack(delivery.tag)
         return True
 
-    def _convert(self, session: _Session, delivery: _Delivery) -> ImportedMessage:
+    def _convert(self, session: _Session, delivery: _Delivery, *, may_be_stored: bool) -> ImportedMessage:
         queue, headers, properties = delivery.queue, delivery.headers, dict(delivery.properties)
         diagnosis = diagnose(headers, queue, session.count_consumers, self.queues)
         destination, reason = self.destinations.get(queue) or diagnosis.queue, _NO_DESTINATION
@@ -323,9 +377,12 @@ class RabbitMQConnector(Connector):
             route, warnings = _plan_route(session, delivery, diagnosis, destination, queue in self.destinations)
             properties |= route
         message_id = properties.get("message_id")
-        if is_task(headers):
+        variant = ""
+        if _is_celery_task(headers, delivery.body):
             headers = {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
             message_id = message_id or headers["id"]
+        elif is_task(headers) or not identify_task(headers, delivery.body, properties.get("content_type")):
+            variant = _describe_variant(delivery, diagnosis)  # A task must still match its worker's report.
         return ImportedMessage(
             body=delivery.body,
             type=get_message_type(headers) or str(properties.get("type", "")) or destination or queue,
@@ -334,8 +391,9 @@ class RabbitMQConnector(Connector):
             # An exchange can route copies of one message to several queues, and each copy can fail.
             identity=f"{destination or queue}/{message_id}" if message_id else None,
             token=get_own_token(headers, headers.get("id")),
-            failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}",
-            is_first_fetch=not delivery.is_repeat,
+            variant=variant,
+            failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
+            is_first_fetch=not (delivery.is_repeat if diagnosis.failed_at else may_be_stored),
             headers=headers,
             properties=properties,
             failure=diagnosis.failure,
@@ -343,7 +401,7 @@ class RabbitMQConnector(Connector):
             failed_at=diagnosis.failed_at,
             attempts=diagnosis.attempts,
             imported_from=queue,
-            warnings=warnings,
+            warnings=[*warnings, REPEAT_WARNING] if may_be_stored else warnings,
         )
 
     def redeliver(self, message: Redelivery) -> None:
@@ -356,7 +414,7 @@ class RabbitMQConnector(Connector):
         if not is_planned:  # The letter comes from a file or an earlier version.
             properties |= {"routing_keys": diagnosis.routing_keys, "expiration": diagnosis.expiration}
         keys = properties["routing_keys"]
-        if is_task(headers):
+        if _is_celery_task(headers, message.body):
             headers, properties["expiration"] = restart_task(headers), None
             # Celery sends a retry to the queue that the routing key names, unless the worker restores the exchange.
             keys = [message.destination, *keys]
@@ -465,7 +523,7 @@ def _plan_route(
     session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str, is_configured: bool
 ) -> tuple[dict[str, Any], list[str]]:
     """Return the properties that route a recovery as the message was routed, and any warnings about it."""
-    warnings = []
+    warnings, is_celery_task = [], _is_celery_task(delivery.headers, delivery.body)
     if diagnosis.doubt and not is_configured:
         warnings.append(diagnosis.doubt)
     if diagnosis.queue not in ("", destination):
@@ -483,34 +541,37 @@ def _plan_route(
     if is_routed_by_key and not diagnosis.routing_keys:
         warnings.append(f"Its original routing key was not recorded. {risk}")
     elif is_routed_by_key and (taken := set(keys) - set(usable_keys)):
-        warnings.append(f'It is sent without the routing key "{min(taken)}", because a queue has that name. {risk}')
+        warnings.append(f'It is sent without the routing key "{min(taken)}", which may be the name of a queue. {risk}')
+    if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
+        warnings.append(
+            f'Recovery adds the routing key "{destination}". If the message is retried through an exchange, other '
+            "queues whose bindings match that key get a copy."
+        )
+    counters = [name for name in remove_failure_headers(delivery.headers) if _RETRY_HEADER.search(str(name))]
+    if counters and usable_keys and usable_keys[0] != destination and not is_celery_task:
+        warnings.append(
+            f'The header "{counters[0]}" suggests that its consumer publishes retries. Recovery uses the default '
+            "exchange, so a retry is lost if it is published to the exchange and routing key of the delivery."
+        )
 
     route: dict[str, Any] = {"routing_keys": usable_keys}
-    if "expiration" in delivery.properties and not is_task(delivery.headers):
+    if "expiration" in delivery.properties and not is_celery_task:
         warnings.append(f'It can expire in "{destination}", and is then lost unless that queue dead-letters it.')
     elif diagnosis.expiration:
         route["expiration"] = diagnosis.expiration
     return route, warnings
 
 
-def _describe_risks(
-    backlog: _Backlog, deliveries: Sequence[_Delivery], messages: Sequence[ImportedMessage]
-) -> list[str]:
-    """Return the warnings about a queue for the Sources page."""
-    queue, warnings = backlog.queue, []
-    if backlog.consumers:
-        warnings.append(f'"{queue}" has another consumer. The messages that it takes are not imported.')
-    if any(0 < delivery.delivery_count < RISKY_DELIVERY_COUNTS.stop for delivery in deliveries):
-        warnings.append(
-            f'"{queue}" counts deliveries, including those to an interrupted import. Remove its delivery limit, '
-            "at which RabbitMQ discards a message. RabbitMQ 4 sets a limit of 20 by default."
-        )
-    if any(not (message.is_first_fetch or message.identity) for message in messages):
-        warnings.append(
-            f'"{queue}" has redelivered messages that have no message_id. If an import was interrupted after storing '
-            "them, they now have two letters."
-        )
-    return warnings
+def _is_celery_task(headers: Mapping[str, Any], body: bytes) -> bool:
+    """Return True for a task of protocol 2. Other applications also have headers named `task` and `id`."""
+    return is_task(headers) and ("lang" in headers or "root_id" in headers or body.startswith(b"[["))
+
+
+def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:
+    """Return the routing keys, headers and properties, except those that a failure or an import changes."""
+    fields = [*remove_failure_headers(delivery.headers).items(), *delivery.properties.items()]
+    kept = sorted(ascii(field) for field in fields if field[0] not in (TOKEN_HEADER, "CC", "header_types", "user_id"))
+    return ascii([diagnosis.routing_keys or delivery.routing_key, kept])
 
 
 def _encode(session: _Session, headers: Mapping[str, Any], properties: Mapping[str, Any], queue: str) -> bytes:

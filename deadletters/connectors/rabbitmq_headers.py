@@ -97,6 +97,15 @@ def get_message_type(headers: Mapping[str, Any]) -> str:
     return next(filter(None, names), "").partition(";")[0].partition(", ")[0]
 
 
+def has_retry_loop(headers: Mapping[str, Any], queue: str) -> bool:
+    """Return True if RabbitMQ has dead-lettered the message from this queue, and from another one after a delay."""
+    entries = headers.get("x-death")
+    deaths = [entry for entry in (entries if isinstance(entries, list) else []) if isinstance(entry, Mapping)]
+    delays = {_get_text(entry, "queue") for entry in deaths if entry.get("reason") == "expired"} - {queue}
+    has_delay = any(not name.startswith("celery_delayed_") for name in delays)
+    return has_delay and any(entry.get("queue") == queue for entry in deaths)
+
+
 def remove_failure_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     """Return the headers without the record of earlier failures, so that consumers start counting retries afresh."""
     return {

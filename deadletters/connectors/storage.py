@@ -26,7 +26,7 @@ from deadletters.connectors.sightings import BROKER, WORKER, Sightings
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
-from deadletters.models import ConnectorState, DeadLetter, MessageSuccess
+from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RecoveryStatus
 from deadletters.parsing.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from queues import hooks
@@ -49,6 +49,7 @@ _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 _MAX_NOTICE_LENGTH = 1_000
 _MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100
+_AWAITING_RECOVERY = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
 
 SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."
 
@@ -59,7 +60,7 @@ SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destinat
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
        l.original_id, coalesce(l.origin ->> 'side', CASE l.origin ->> 'label' WHEN 'Celery' THEN 'worker' END),
        (l.origin -> 'sightings')::text, l.occurrence_count,
-       l.last_recovery_at, l.current_item_id
+       l.last_recovery_at, l.current_item_id, l.recovery_status
   FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
  ORDER BY l.dead_letter_id
@@ -98,6 +99,7 @@ class _Letter(NamedTuple):
     occurrence_count: int
     last_recovery_at: datetime | None
     current_item_id: UUID | None
+    status: int
 
     @property
     def sightings(self) -> Sightings:
@@ -109,7 +111,7 @@ class _Entry:
     """A message with the keys that can match it to a letter.
 
     Attributes:
-        digest: The hash of the type, destination and body. Messages that differ in these never share a letter by ID.
+        digest: The hash of the type, destination, body and variant. Messages that differ in it share no letter by ID.
         source_ids: The `source_id` for its letter, and a fallback in case a letter with another digest has that ID.
         token: The message's token, if it was issued and the connector may use it.
         import_key: Identifies this failure of the message, so that importing it twice has no effect.
@@ -133,7 +135,8 @@ class _Entry:
             # It gets the keys that the worker's report of the same task has.
             message, key = replace(message, type=task[0]), _escape(task[1])
             side, queue, body = BROKER, message.consumer_queue or queue, decompress(message.headers, body)
-        digest = sha256(json.dumps([message.type, queue or None]).encode() + body).hexdigest()
+        names = [message.type, queue or None, *([message.variant] if message.variant else [])]
+        digest = sha256(json.dumps(names).encode() + body).hexdigest()
         source_id = _get_source_id(key) if key else uuid7()
         alternative_id = UUID(int=source_id.int ^ int(digest[:32], 16))
         import_key = uuid5(_NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str))
@@ -141,6 +144,8 @@ class _Entry:
 
     def is_repeated_in(self, letter: _Letter) -> bool:
         """Return True if this report has been imported before."""
+        if self.message.failure_id is None and letter.status not in _AWAITING_RECOVERY:
+            return False  # It may be a new failure, which this letter would hide.
         is_known = self.import_key in letter.import_keys or str(self.import_key) in letter.sightings.paired
         return is_known and not self.message.is_first_fetch
 
@@ -188,11 +193,16 @@ class _Entry:
         is_outbox_letter = letter.digest is None  # Its destination is a route, not the consumer's queue.
         has_same_destination = is_outbox_letter or self.message.destination in (None, letter.destination)
         has_same_type = letter.message_type == (excerpt(self.message.type, _MAX_TYPE_LENGTH) or "unknown")
-        if not (has_same_destination and has_same_type):
-            return False
-        if self.identity and self.identity == letter.identity:
-            return True
-        return sha256(self.message.body).hexdigest() == letter.body_digest
+        has_same_identity = bool(self.identity) and self.identity == letter.identity
+        has_same_body = sha256(self.message.body).hexdigest() == letter.body_digest
+        if has_same_type:
+            return has_same_destination and (has_same_identity or has_same_body)
+        # A message without a type is named after a queue, and a framework may record a type with only one failure.
+        is_untyped = (
+            self.message.type in (self.message.destination, self.message.imported_from),
+            letter.message_type == letter.destination,
+        )
+        return has_same_destination and has_same_body and (any(is_untyped) if has_same_identity else all(is_untyped))
 
 
 @transaction.atomic

@@ -3,6 +3,7 @@
 import json
 import os
 from contextlib import closing, contextmanager
+from functools import reduce
 from hashlib import md5
 from importlib import import_module
 from uuid import uuid4
@@ -15,7 +16,7 @@ from kombu import Connection
 
 from deadletters.connectors import TOKEN_HEADER, ConnectorError, rabbitmq, rabbitmq_wire
 from deadletters.connectors.celery.messages import ROUTING_HEADER, get_own_token
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importer import run_import, store_batch
 from deadletters.connectors.registry import get_connector
 from deadletters.letters.services import edit
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
@@ -117,7 +118,7 @@ def test_recovery_keeps_its_routing_key_reaches_one_queue_and_returns(broker, le
         assert message.headers.keys() - {"x-delivery-count"} == {"tenant", TOKEN_HEADER}
 
     letter = import_letter(broker)
-    assert get_warnings(letter) == []
+    assert (get_warnings(letter), ConnectorState.objects.get().warnings) == ([], {})
     assert_fails_again(broker, lea, letter, reject)
 
 
@@ -228,7 +229,7 @@ def test_message_from_a_retry_loop_goes_to_the_queue_that_rejected_it(broker, le
 
     retry_and_park()
     letter = import_letter(broker)
-    assert get_warnings(letter)
+    assert any("adds the routing key" in warning for warning in get_warnings(letter))
     assert_fails_again(broker, lea, letter, retry_and_park)
 
 
@@ -267,6 +268,23 @@ def test_message_that_its_consumer_moves_returns(broker, connect, lea, consumer)
     assert_fails_again(broker, lea, letter, lambda: park(broker, exchange, key, **headers))
 
 
+@pytest.mark.parametrize("consumer", ["Spring", "MassTransit"])
+def test_second_failure_that_is_recorded_differently_reopens_the_letter(broker, lea, consumer):
+    exchange = broker.exchange("dlx", "fanout")
+    broker.queue("dlq", (exchange, ""))
+    broker.publish(declare_shop(broker, dead_letter_exchange=exchange), KEY, message_id="m")
+    broker.reject(broker.work)
+    headers = {
+        "Spring": {"x-exception-message": "No", "x-original-exchange": "", "x-original-routingKey": KEY},
+        "MassTransit": {"MT-Reason": "fault", "MT-Fault-InputAddress": f"/{broker.work}", "MT-Fault-MessageType": "A"},
+    }[consumer]
+
+    def move():
+        broker.publish("", broker.dlq, headers=broker.take(broker.work).headers | headers, message_id="m")
+
+    assert_fails_again(broker, lea, import_letter(broker), move)
+
+
 @on_both_versions
 def test_message_from_an_alternate_exchange_needs_a_configured_destination(broker, connect, lea):
     alternate = broker.exchange("unrouted", "fanout")
@@ -282,6 +300,14 @@ def test_message_from_an_alternate_exchange_needs_a_configured_destination(broke
 
     assert get_warnings(letter)
     assert broker.take(broker.work).delivery_info["routing_key"] == KEY
+
+
+def test_message_whose_consumer_seems_to_publish_retries_gets_a_warning(broker):
+    shop = declare_shop(broker, dead_letter_exchange="", dead_letter_routing_key=broker.queue("dlq"))
+    broker.publish(shop, KEY, headers={"x-retry-count": 3})
+    broker.reject(broker.work)
+
+    assert "x-retry-count" in get_warnings(import_letter(broker))[0]
 
 
 def test_configured_destination_that_contradicts_the_broker_gets_a_warning(broker, connect):
@@ -343,6 +369,43 @@ def test_malformed_messages_do_not_block_the_queue(broker):
     broker.publish(exchange, "", b"", odd, type=b"\xff", message_id=b"\xff")
 
     assert [bytes(letter.envelope_raw) for letter in import_from_source()] == [b"1", b"2", b""]
+
+
+@on_both_versions
+def test_routing_key_that_cannot_be_looked_up_does_not_block_the_queue(broker):
+    exchange = broker.exchange("dlx", "fanout")
+    broker.queue("dlq", (exchange, ""))
+    broker.queue("work", (shop := broker.exchange("shop", "fanout"), ""), dead_letter_exchange=exchange)
+    for key in ("a." + "注文" * 40, "ab." + "注文" * 40, "amq.rabbitmq.reply-to.g1h2.abc", "k" * 255):
+        broker.publish(shop, key)
+        broker.reject(broker.work)
+    broker.wait_for(4)
+
+    assert [bool(get_warnings(letter)) for letter in import_from_source()] == [True, True, True, False]
+
+
+def test_messages_with_one_id_and_body_but_other_headers_or_routing_stay_separate(broker):
+    exchange = broker.exchange("dlx", "fanout")
+    broker.queue("dlq", (exchange, ""))
+    shop = declare_shop(broker, dead_letter_exchange=exchange)
+    for key, tenant, reply_to in [(KEY, "a", "r"), (KEY, "b", "r"), ("order.paid", "a", "r"), (KEY, "a", "s")]:
+        broker.publish(shop, key, headers={"tenant": tenant}, message_id="m", reply_to=reply_to)
+        broker.reject(broker.work)
+    broker.wait_for(4)
+
+    assert len(import_from_source()) == 4
+
+
+def test_message_that_only_resembles_a_celery_task_is_sent_unchanged(broker, lea):
+    broker.declare_simple()
+    headers = {"task": "resize", "id": "7", "retries": 5}
+    fail(broker, b"\x89PNG", headers, expiration="600000")
+
+    recover_and_drain(import_letter(broker), lea)
+
+    message = broker.take(broker.work)
+    assert message.headers == {**headers, TOKEN_HEADER: message.headers[TOKEN_HEADER]}
+    assert message.expiration == "600000"
 
 
 def test_identical_messages_without_an_id_stay_separate_and_return_by_token(broker, lea):
@@ -621,9 +684,51 @@ def test_message_that_cannot_be_stored_does_not_block_the_others(broker):
     assert get_bodies() == [poison, *others]
 
 
-def test_imports_that_keep_being_killed_do_not_reach_the_default_delivery_limit(broker, monkeypatch):
+def import_without_acknowledging(broker, count):
+    with closing(get_connector("source").fetch(None)) as batches:
+        batch = next(batches)
+        store_batch(get_connector("source"), batch)
+        ConnectorState.objects.update(cursor=batch.cursor)
+    broker.wait_for(count)
+
+
+def test_second_letter_of_an_interrupted_import_has_a_warning(broker):
     broker.queue("dlq")
-    bodies = fill(broker, 1)
+    for _ in range(2):
+        broker.publish("", broker.dlq)
+    import_without_acknowledging(broker, 2)
+    broker.publish("", broker.dlq)
+
+    letters = import_from_source()
+
+    assert [get_warnings(letter) for letter in letters] == [[], [], *[[rabbitmq.REPEAT_WARNING]] * 2, []]
+    assert ConnectorState.objects.get().cursor == {}
+
+
+@pytest.mark.parametrize("was_stored", [False, True])
+def test_failure_without_a_time_is_not_ignored_after_its_letter_was_recovered(broker, connect, lea, was_stored):
+    broker.declare_simple()
+    connect(broker, destinations={broker.dlq: broker.work})
+    broker.publish("", broker.dlq, message_id="m")
+    if was_stored:
+        import_without_acknowledging(broker, 1)
+        recover_and_drain(DeadLetter.objects.get(), lea)
+    else:
+        recover_and_drain(import_letter(broker), lea)
+        broker.publish("", broker.dlq, message_id="m")
+        with failing_store():
+            assert not try_import()
+
+    letter = import_letter(broker)
+
+    assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 2)
+    assert (rabbitmq.REPEAT_WARNING in get_warnings(letter)) == was_stored
+
+
+@pytest.mark.parametrize("depth", [0, 40], ids=["readable", "unreadable"])
+def test_imports_that_keep_being_killed_do_not_reach_the_default_delivery_limit(broker, monkeypatch, depth):
+    broker.queue("dlq")
+    broker.publish("", broker.dlq, b"x", reduce(lambda inner, _: {"a": inner}, range(depth), {}))
     sessions = []
     connector = get_connector("source")
     connect = connector._connect
@@ -637,7 +742,7 @@ def test_imports_that_keep_being_killed_do_not_reach_the_default_delivery_limit(
         broker.wait_for(1)
 
     import_from_source()
-    assert get_bodies() == bodies
+    assert get_bodies() == [b"x"]
 
 
 def test_store_that_outlasts_the_consumer_timeout_neither_loses_nor_repeats_a_message(broker):
