@@ -46,7 +46,7 @@ def test_every_public_name_is_documented() -> None:
 def test_documented_make_targets_exist() -> None:
     targets = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     text = "\n".join(path.read_text() for path in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-    documented = set(re.findall(r"(?:^|`)make ([a-z-]+)", text, re.MULTILINE))
+    documented = set(re.findall(r"(?:^|`)make ([\w-]+)", text, re.MULTILINE))
 
     assert {"run", "test"} <= documented <= targets
 

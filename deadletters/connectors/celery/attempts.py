@@ -18,10 +18,11 @@ from typing import Any, NamedTuple
 from uuid import NAMESPACE_OID, uuid5
 
 from celery import Task, signals, states
-from celery.exceptions import Ignore, NotRegistered, Retry, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 from kombu.exceptions import EncodeError, OperationalError
 
 from deadletters.connectors.base import TOKEN_HEADER
+from deadletters.connectors.celery.chords import avoid_second_count
 from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
 from queues.core.failures.failure import Failure, attribution
 from queues.core.failures.tracebacks import format_summary
@@ -47,19 +48,21 @@ class Outcome:
     """How an attempt ended.
 
     `state` is one of Celery's states. RETRY means that another message decides, which may also be a redelivery or a
-    replacement. Only FAILURE has a `failure`.
+    replacement. Only FAILURE has a `failure`. `exceeded_limit` is "time_limit" or "soft_time_limit", if one was.
     """
 
     state: str
     failure: Failure | None = field(default=None, repr=False)
     reason: FailureReason = FailureReason.MAX_ATTEMPTS_EXCEEDED
     warnings: tuple[str, ...] = ()
+    exceeded_limit: str | None = None
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
-        was_interrupted = isinstance(error, TimeLimitExceeded | SoftTimeLimitExceeded | WorkerLostError)
+        limit = {TimeLimitExceeded: "time_limit", SoftTimeLimitExceeded: "soft_time_limit"}.get(type(error))
+        was_interrupted = limit or isinstance(error, WorkerLostError)
         reason = FailureReason.LEASE_EXPIRED if was_interrupted else FailureReason.MAX_ATTEMPTS_EXCEEDED
-        return cls(states.FAILURE, attribution(error), reason, warnings)
+        return cls(states.FAILURE, attribution(error), reason, warnings, limit)
 
     def dump(self) -> str:
         failure = self.failure and [self.failure.text, self.failure.structure()]
@@ -167,25 +170,10 @@ def _get_attempt(task: Task, task_id: str) -> Attempt | None:
     return attempt if attempt and attempt.task_id == task_id and not task.request.is_eager else None
 
 
-def _leave_chord(task: Task, task_id: str, **_: Any) -> None:
-    """Keep a recovered task out of a chord that has counted its failure.
-
-    Counted twice, the task would end the chord while other members are running, and neither the chord's callback nor
-    its error callback might run.
-    """
+def _prepare_chords(task: Task, task_id: str, **_: Any) -> None:
     attempt = _get_attempt(task, task_id)
-    if attempt is None or attempt.recovery is None or attempt.recovery.is_replacement:
-        return
-    links = [link["options"] for link in task.request.chain or () if link.get("options", {}).get("chord")]
-    if not task.request.chord and not links:
-        return
-    if not (task.request.ignore_result or task.ignore_result):  # Otherwise there is no record, so assume the usual.
-        stored = task.backend.get_task_meta(task_id, cache=False)
-        if stored["status"] not in states.READY_STATES or isinstance(stored["result"], NotRegistered):
-            return
-    task.request.chord = None
-    for options in links:
-        del options["chord"]
+    if attempt and attempt.recovery and not attempt.recovery.is_replacement and not task.request.retries:
+        avoid_second_count(task)
 
 
 def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
@@ -292,7 +280,7 @@ def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool
 
 
 # A pool process that is spawned instead of forked imports this module when it receives its first task.
-signals.task_prerun.connect(_leave_chord)
+signals.task_prerun.connect(_prepare_chords)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)

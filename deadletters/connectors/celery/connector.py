@@ -30,7 +30,6 @@ from deadletters.connectors.base import (
 from deadletters.connectors.celery.brokers import connect_for_recovery, describe_broker, get_broker_addresses
 from deadletters.connectors.celery.messages import (
     ARGUMENT_HEADERS,
-    RECOVERED_TASK_HEADER,
     ROUTING_HEADER,
     Recovery,
     find_queue,
@@ -47,8 +46,8 @@ from queues.core.outcomes import FailureReason, Terminal
 from queues.transports.kombu import Publisher, borrow_publisher
 
 UNKNOWN_QUEUE_WARNING = (
-    "Its queue is unknown. Recovery sends it to every queue that its routing key matches, including those where it "
-    "succeeded."
+    "The task's queue is unknown. Recovery sends the task to every queue that its routing key matches, including "
+    "those where it succeeded."
 )
 
 REPLACEMENT_WARNING = (
@@ -163,10 +162,14 @@ class CeleryConnector(Connector):
         }
         self.spool.add(json.dumps(typed_json.encode(record)).encode(), sync=not is_acknowledged)
 
-    def confirm(self, *, task_name: str, task_id: str, token: str | None) -> None:
-        """Write to the spool that a task has succeeded after a recovery or, without a token, after a redelivery."""
+    def confirm(self, *, task_name: str, token: str) -> None:
+        """Write the receipt for a recovered task to the spool."""
         receipt = {"receipt": token, "type": task_name, "succeeded_at": datetime.now(UTC)}
-        self.spool.add(json.dumps(typed_json.encode(receipt if token else {"success": task_id})).encode())
+        self.spool.add(json.dumps(typed_json.encode(receipt)).encode())
+
+    def report_success(self, task_id: str) -> None:
+        """Write to the spool that a task has succeeded after a redelivery. Another delivery may have a letter."""
+        self.spool.add(json.dumps({"success": task_id}).encode())
 
     def find_warnings(self) -> Iterator[str]:
         """Describe the ways in which this process can miss failures."""
@@ -228,8 +231,7 @@ def _publish(message: Redelivery, publisher: Publisher) -> None:
     }
     if task_id := _get_task_id(message):
         # These headers also override the fields in the body of a protocol 1 message.
-        headers = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}
-        headers["timelimit"] = original.get("time_limits") or headers["timelimit"]
+        headers = restart_task(headers, task_id=task_id, time_limits=original.get("time_limits"))
     headers[TOKEN_HEADER] = message.token
     body = message.body
     if compression := original.get("compression"):

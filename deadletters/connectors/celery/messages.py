@@ -30,10 +30,15 @@ def is_task(headers: Mapping[str, Any]) -> bool:
     return isinstance(headers.get("task"), str) and isinstance(headers.get("id"), str)
 
 
-def restart_task(headers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the headers with which a task runs at once, with all its retries and the time limits of its code."""
-    fresh_start = {"retries": 0, "eta": None, "expires": None, "timelimit": [None, None]}
-    return {**headers, **fresh_start, **ARGUMENT_HEADERS, RECOVERED_TASK_HEADER: headers.get("id")}
+def restart_task(
+    headers: Mapping[str, Any], *, task_id: str | None = None, time_limits: Sequence[float | None] | None = None
+) -> dict[str, Any]:
+    """Return the headers with which a task runs at once and has all its retries.
+
+    `task_id` is needed for protocol 1. Without `time_limits`, those of the task's code apply.
+    """
+    fresh_start = {"retries": 0, "eta": None, "expires": None, "timelimit": time_limits or [None, None]}
+    return {**headers, **fresh_start, **ARGUMENT_HEADERS, RECOVERED_TASK_HEADER: task_id or headers.get("id")}
 
 
 class Recovery(NamedTuple):

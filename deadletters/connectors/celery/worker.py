@@ -34,10 +34,7 @@ from queues.core.outcomes import FailureReason
 
 log = structlog.get_logger(__name__)
 
-CHORD_WARNING = (
-    "This task belongs to a chord. Recovery runs the task again, but the chord can fail all the same, and its callback "
-    "then does not run."
-)
+CHORD_WARNING = "This task belongs to a chord. Even if its recovery succeeds, the chord's callback may not run."
 ERRBACK_WARNING = "This task has error callbacks, which may have run. Recovery does not undo their effects."
 REDELIVERED_WARNING = "The broker delivered this task more than once. Another delivery may have done the work."
 STILL_QUEUED_WARNING = (
@@ -87,7 +84,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     """Writes at most one record about a message: that its task has failed for good, or that it has succeeded.
 
     Whether the broker delivers a message again depends on several settings and on Celery's version, so this class
-    observes what Celery does with the message.
+    observes what Celery does with the message. `end` keeps the outcome. `record` writes it, which for a failure must
+    wait until the message is acknowledged or rejected, or until Celery has finished without doing either.
     """
 
     consumer: "CapturingConsumer"
@@ -234,16 +232,16 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     task_id=str(self.id),
                     app=self.app,
                     queues=self.consumer.get_queues(),
-                    time_limits=self.find_own_time_limits(outcome),
+                    time_limits=self.find_sender_limits(outcome),
                     worker=self.hostname,
                     attempts=retries + 1 if isinstance(retries, int) else 1,
                     warnings=warnings,
                     is_acknowledged=self.acknowledged,
                 )
             elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
-                connector.confirm(task_name=self.type, task_id=str(self.id), token=self.recovery.token)
+                connector.confirm(task_name=self.type, token=self.recovery.token)
             elif outcome.state == states.SUCCESS and is_redelivered(self.message):
-                connector.confirm(task_name=self.type, task_id=str(self.id), token=None)
+                connector.report_success(str(self.id))
 
     def find_warnings(self) -> Iterator[str]:
         payload = self.message.payload  # Celery decoded and cached this on arrival.
@@ -258,18 +256,17 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):
             yield REDELIVERED_WARNING
 
-    def find_own_time_limits(self, outcome: Outcome) -> Sequence[float | None]:
-        """Return the hard and soft limit that the sender chose for this message.
+    def find_sender_limits(self, outcome: Outcome) -> list[float | None]:
+        """Return the hard and soft time limit that the sender chose for this message.
 
         Celery also copies the task's limits into each message, where they would override those of a later release.
         """
-        has_timed_out = outcome.reason == FailureReason.LEASE_EXPIRED
-        return [
-            None if limit and task_limit and (limit == task_limit or (has_timed_out and limit < task_limit)) else limit
-            for limit, task_limit in zip(
-                self.time_limits, (self.task.time_limit, self.task.soft_time_limit), strict=False
-            )
-        ]
+        limits = []
+        for name, limit in zip(("time_limit", "soft_time_limit"), self.time_limits, strict=False):
+            task_limit = getattr(self.task, name)
+            was_raised_meanwhile = name == outcome.exceeded_limit and limit and task_limit and limit < task_limit
+            limits.append(None if limit == task_limit or was_raised_meanwhile else limit)
+        return limits
 
 
 def _has_chord(link: Any) -> bool:

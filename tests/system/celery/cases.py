@@ -165,6 +165,12 @@ case("hard_limit_late", fails("TimeLimitExceeded", has_own_limits=True), needs=(
 case("fail_with_limits", fails(has_own_limits=True))
 case("other_limits", FAILS, lambda s: s("fail_with_limits").set(time_limit=900, soft_time_limit=800))
 case("crash", fails("WorkerLostError"), needs=(PROCESSES,))
+case(
+    "crash_with_other_limits",
+    fails("WorkerLostError"),
+    lambda s: s("crash_with_limits").set(time_limit=90, soft_time_limit=80),
+    needs=(PROCESSES,),
+)
 case("crash_late", fails("WorkerLostError"), needs=(PROCESSES,))
 
 # Retries

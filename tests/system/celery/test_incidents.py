@@ -169,6 +169,22 @@ def test_chord_ends_once_if_a_member_is_recovered_while_its_sibling_runs(deploy,
     assert list(map(count_endings, prefixes)) == [1, 1]
 
 
+def test_chord_waits_for_a_recovered_member_that_outlasts_its_sibling(deploy):
+    project = Project(deploy, Setup("threads", backend="django"), CELERY_TASK_TRACK_STARTED=True)
+    project.deployment.call("send_chord", "", False, "fail_then_outlast_sibling")
+    letter = project.wait_for_letter("member")
+    services.recover(dead_letter_id=letter.pk, user=project.user, acknowledge_warnings=True)
+    project.deployment.call("publish_recoveries")
+    project.wait_for("waiting", "member")
+
+    project.release()
+    project.wait_for("task_postrun", "sibling")
+    project.deployment.fix()
+
+    project.wait_for("finished", "body")
+    assert project.count("started", "errback") == 0
+
+
 def test_tasks_that_end_without_an_error_are_not_left_waiting(deploy):
     project = Project(deploy, Setup("gevent"))
     expired = project.send("retry_too_late")  # 3297

@@ -75,13 +75,13 @@ def send_task(name: str, task_id: str, options: dict[str, Any]) -> None:
     app.signature(name, task_id=task_id, **options).apply_async()
 
 
-def send_chord(prefix: str, is_chained: bool) -> None:
+def send_chord(prefix: str, is_chained: bool, name: str = "fail") -> None:
     """Send a chord with one member that fails and one that waits. Each ID is the prefix and the task's part."""
 
     def sign(name: str, part: str) -> Signature:
         return app.signature(name, task_id=f"{prefix}{part}")
 
-    member = sign("fail", "member") | sign("succeed", "next") if is_chained else sign("fail", "member")
+    member = sign(name, "member") | sign("succeed", "next") if is_chained else sign(name, "member")
     chord([member, sign("wait_for_release", "sibling")], sign("succeed", "body").on_error(sign("errback", "errback")))()
 
 

@@ -220,6 +220,7 @@ task(hang, name="soft_limit", soft_time_limit=1)
 task(hang, name="hard_limit", time_limit=2)
 task(hang, name="hard_limit_late", time_limit=2, acks_late=True)
 task(crash)
+task(crash, name="crash_with_limits", time_limit=600, soft_time_limit=500)
 task(crash, name="crash_late", acks_late=True)
 
 
@@ -240,6 +241,14 @@ def fail_then_terminate(self):
     if is_first_run(self):
         fail_until_fixed()
     app.control.revoke(self.request.id, terminate=True)
+    hang_until_fixed()
+
+
+@task(bind=True)
+def fail_then_outlast_sibling(self):
+    if is_first_run(self):
+        fail_until_fixed()
+    record("waiting", self.request)
     hang_until_fixed()
 
 
