@@ -170,7 +170,9 @@ class Audit:
             assert now - changed_at < TIMEOUT, f"The marker has no letter:\n{self.deployment.read_log('worker')}"
             if uses_marker and not marker and (not problems or now - changed_at > QUIET_SECONDS / 2):
                 marker = str(uuid4())
-                self.deployment.call("send_marker", marker)
+                for deployment in self.deployments:  # A solo worker may wait for a message before it acknowledges.
+                    if not deployment.is_stopped:
+                        deployment.call("send_marker", marker)
             time.sleep(0.2)
 
     def measure_progress(self) -> object:

@@ -87,6 +87,25 @@ def test_failure_that_stops_a_solo_worker_has_a_truthful_letter(deploy, setup):
         assert letter.recovery_status == RecoveryStatus.PENDING
 
 
+@pytest.mark.slow
+def test_task_is_not_blamed_for_the_error_that_is_stopping_its_solo_worker(deploy):
+    deployment = deploy(Setup("solo", "classic", "oldest", "redis"))
+    deployment.wait_until_ready()
+    with deployment.pause_tasks():
+        deployment.call("send", ["broken_errback", "succeed", "fail"])
+    deployment.stop_worker(signal_number=None)  # It runs the tasks that it has prefetched while it exits.
+    assert any(record["event"] == "finished" for record in deployment.ledger.read())
+    deployment.fix()
+    deployment.restart_worker()
+    deployment.call("send_marker", str(uuid4()))
+    eventually(DeadLetter.objects.filter(message_type="marker").exists, "the marker is imported")
+
+    letters = DeadLetter.objects.exclude(message_type="marker")
+    assert [(row.message_type, "CardDeclined" in row.error_text.splitlines()[0]) for row in letters] == [
+        ("fail", True)
+    ] * 2
+
+
 def test_the_setups_cover_every_supported_pair_of_values():
     pairs = {pair for first, second in combinations(DIMENSIONS.values(), 2) for pair in product(first, second)}
 
