@@ -27,9 +27,7 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
     if _starts_with_headline(text):
         return _mask_first_line(text, limit)
     exception, first_line = find_headline(clean_error_text(error)), text.partition("\n")[0].rstrip()
-    is_first_line = first_line == exception.message.strip() or (
-        first_line.startswith(exception.type) and first_line.endswith(exception.message.strip())
-    )
+    is_first_line = first_line.startswith(exception.type) and first_line.endswith(exception.message.strip())
     return _mask_first_line(text if is_first_line else _format(exception, text), limit)
 
 

@@ -36,7 +36,8 @@ def find_headline(text: str) -> ParsedException:
 
 def has_stored_error(text: str) -> bool:
     """Return True if the text is the reason for a move, followed by the message's last error."""
-    return _STORED_ERROR.search(text) is not None
+    match = _STORED_ERROR.search(text)
+    return match is not None and not python.HEADER.search(text, 0, match.start())
 
 
 def parse_error_text(text: str) -> list[ParsedException]:

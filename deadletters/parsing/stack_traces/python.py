@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from itertools import dropwhile
+from itertools import dropwhile, pairwise
 from typing import NamedTuple
 
 from deadletters.parsing.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
@@ -18,6 +18,8 @@ _LOG_LEVEL = re.compile(r"(?:ERROR|CRITICAL|WARNING):")
 _GROUP_MARGIN = re.compile(r"^ +[|+] ")
 _INNER_FOLLOWS = re.compile(r"Caused by:$| *\+(?:-\+)?-{4,} \d+ -{4}")
 _OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handling of the above exception")
+# A quoted traceback ends with its own line break or with quotes, and the members of a group end with a rule.
+_END_OF_QUOTE = re.compile(r'|"""| +\+-+')
 _TRUNCATED_MIDDLE = re.compile(r"… \((?:cut|truncated), [\d,]+ characters\) …")
 
 # Separate from the display rules in `tracebacks`, which can change without affecting fingerprints.
@@ -80,12 +82,15 @@ def starts_with_summary(text: str) -> bool:
 
 
 def trim_to_outermost(text: str) -> str:
-    """Remove whatever precedes the exception that was raised last, in a text that Python has printed."""
+    """Keep only the exception that was raised last, in a text that Python has printed."""
     if starts_with_summary(text):
         return text
-    lines = text.split("\n")
-    separator = max((index for index, line in enumerate(lines) if line.startswith(_OUTER_FOLLOWS)), default=-1)
-    lines = list(dropwhile(lambda line: not line.strip(), lines[separator + 1 :])) or lines
+    lines = _find_last_section(_remove_margin(text.split("\n")))
+    # `parse_chain` ignores the line before a truncation marker, but the start of an exception's line is enough here.
+    for index, line in enumerate(lines[1:]):
+        if _TRUNCATED_MIDDLE.fullmatch(line) and not lines[index].startswith(" ") and ": " in lines[index]:
+            lines.insert(index + 1, "")
+            break
     if _LOG_LEVEL.match(lines[0]) and any(map(HEADER.search, lines)):
         lines = list(dropwhile(lambda line: not HEADER.search(line), lines))
     if header := HEADER.search(lines[0]):
@@ -93,6 +98,29 @@ def trim_to_outermost(text: str) -> str:
     elif _FILE_LINE.match(lines[0]):  # A SyntaxError can be printed without a header.
         lines[:1] = ["Traceback (most recent call last):", f"  {lines[0].lstrip()}"]
     return "\n".join(lines)
+
+
+def _remove_margin(lines: list[str]) -> list[str]:
+    """Remove the indentation or log prefix, if every line of a traceback has the same."""
+    for line, next_line in pairwise(lines):
+        if header := HEADER.search(line):
+            margin = line[: header.start()].removesuffix("  + ")
+            return [each.removeprefix(margin) for each in lines] if next_line.startswith(margin) else lines
+    return lines
+
+
+def _find_last_section(lines: list[str]) -> list[str]:
+    """Return the lines of a chain's last exception, without group members or a traceback that its message quotes."""
+    start, end, has_header = 0, None, False
+    for index, line in enumerate(lines):
+        # The separators of a quoted traceback do not count.
+        if line.startswith(_OUTER_FOLLOWS) and (end is None or _END_OF_QUOTE.fullmatch(lines[index - 2])):
+            start, end, has_header = index + 1, None, False
+        elif end is None and has_header and (HEADER.match(line) or _INNER_FOLLOWS.match(line)):
+            end = index
+        elif HEADER.search(line):
+            has_header = True
+    return list(dropwhile(lambda line: not line.strip(), lines[start:end])) or lines
 
 
 def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame]]]:

@@ -1,5 +1,6 @@
 """The title, the list line and the search text of an error agree, whichever program formatted it."""
 
+import textwrap
 import traceback
 
 import pytest
@@ -41,6 +42,17 @@ CASES = [
     (printed(raised(ValueError("no order\nHint: retry"), note="OtherError: a note")), "ValueError: no order"),
     (printed(raised(ValueError())), "ValueError"),
     (ERROR.replace("\n", "\n" + '  File "a.py", line 1, in f\n' * 5_000, 1), "ValueError: no order"),
+    (f"no order\n{ERROR}", "ValueError: no order"),
+    (textwrap.indent(CHAIN, "    "), "ValueError: no order"),
+    (textwrap.indent(CHAIN, "web-1 | "), "ValueError: no order"),
+    (printed(raised(OSError("gave up\nlast error: timeout"))), "OSError: gave up"),
+    (printed(raised(OSError(f"child failed\n{CHAIN}"))), "OSError: child failed"),
+    (printed(raised(TypeError("outer"), raised(OSError(f"child failed\n{CHAIN}")))), "TypeError: outer"),
+    (printed(raised(TypeError("outer"), OSError(f'\n"""\n{CHAIN}"""'))), "TypeError: outer"),
+    (
+        printed(raised(ExceptionGroup("one", [raised(KeyError("a"), raised(OSError("b")))]))),
+        "ExceptionGroup: one (1 sub-exception)",
+    ),
     (GROUP, "ExceptionGroup: two (2 sub-exceptions)"),
     (GROUP.strip(), "ExceptionGroup: two (2 sub-exceptions)"),
     (printed(SYNTAX), "SyntaxError: bad"),
@@ -58,6 +70,13 @@ CASES = [
 def test_line_and_title_name_the_exception(text, line):
     assert mask_error_line(text) == line
     assert compute_fingerprint(text, cause="imported", reason=0).title == line.partition(":")[0].rpartition(".")[2]
+
+
+def test_exception_with_a_very_long_message_is_found():
+    text = printed(raised(ValueError("x" * 70_000)))
+
+    assert mask_error_line(text).startswith("ValueError: xxx")
+    assert compute_fingerprint(text, cause="imported", reason=0).title == "ValueError"
 
 
 def test_plain_text_is_shown_by_its_first_line():
