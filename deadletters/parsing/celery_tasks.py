@@ -5,8 +5,12 @@ formats are described in https://docs.celeryq.dev/en/stable/internals/protocol.h
 """
 
 import json
+from base64 import b64decode
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
+
+from deadletters.parsing.pointers import join_pointer
 
 _CANVAS_KEYS = {"callbacks", "errbacks", "chain", "chord"}
 _SIGNATURE_KEYS = {"args", "kwargs", "options", "subtask_type"}
@@ -27,12 +31,20 @@ def is_allowed_edit(
         is_for_celery: The message goes to a Celery worker, whatever it looks like.
     """
     old, new = _parse(before), _parse(after)
-    if _is_envelope(old) or _is_envelope(new):
+    if _is_envelope(old) or _is_envelope(new) or content_type == "application/x-python-serialize":
         return False
+    with suppress(ValueError):
+        if _is_envelope(_parse(b64decode(before, validate=True))):
+            return False
     # Celery reads a task's name and id from the headers (protocol 2), the body (protocol 1) or a mixture.
     fields = [{**body, **headers} if isinstance(body, dict) else headers for body in (old, new)]
     if not is_for_celery and not any("task" in names and "id" in names for names in fields):
         return True
+    # A body without arguments is rarely a task. If it is one, its other keys cannot make a worker run other code.
+    if not is_for_celery and "task" not in headers and isinstance(old, dict) and isinstance(new, dict):
+        has_task_keys = any(key in body for body in (old, new) for key in ("args", "kwargs", *_CANVAS_KEYS))
+        if not has_task_keys and "id" in old and old.get("task") == new.get("task"):
+            return True
     # The worker would decompress or unpickle the edited bytes.
     if content_type not in (None, "application/json") or headers.get("compression"):
         return False
@@ -48,7 +60,7 @@ def is_allowed_edit(
         return False
 
 
-def _parse(text: str) -> Any:
+def _parse(text: str | bytes) -> Any:
     """Parse a body as a worker does. Return None if it is not JSON."""
     try:
         return json.loads(text)
@@ -64,6 +76,8 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> None:
 def _is_envelope(body: Any) -> bool:
     """Return True for a whole kombu message, with its own headers and body, as Redis and SQS hold it."""
     keys = body.keys() if isinstance(body, dict) else set()
+    if "headers" in keys and isinstance(body["headers"], dict) and "task" in body["headers"]:
+        return True  # kombu's SQS transport adds the missing keys.
     return {"body", "properties"} <= keys and not keys.isdisjoint({"content-type", "headers"})
 
 
@@ -80,19 +94,18 @@ def _get_fixed_parts(body: Any) -> str | None:
     if not isinstance(args, list) or not isinstance(kwargs, dict):
         return None
     # Keyword arguments named "task" and "options" do not make a signature.
-    arguments = [args, kwargs if "__type__" in kwargs else [kwargs[name] for name in sorted(kwargs)]]
-    active = sorted(json.dumps(value, sort_keys=True) for value in _find_active_values(arguments))
+    arguments = [args, kwargs if "__type__" in kwargs else {f"{name}=": value for name, value in kwargs.items()}]
+    active = dict(_find_active_values(arguments))
     return json.dumps([isinstance(body, dict), rest, active], sort_keys=True)
 
 
-def _find_active_values(value: Any) -> Iterator[Any]:
-    """Yield the arguments that select code to run: task signatures, and objects for the application's decoders."""
+def _find_active_values(value: Any, pointer: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the pointer and value of arguments that select code: signatures, and objects for custom decoders."""
     if isinstance(value, dict):
         is_signature = "task" in value and not _SIGNATURE_KEYS.isdisjoint(value)
         if is_signature or (value.keys() == {"__type__", "__value__"} and value["__type__"] not in _PLAIN_TYPES):
-            yield value
+            yield pointer, value
             return
-        value = list(value.values())
-    if isinstance(value, list):
-        for item in value:
-            yield from _find_active_values(item)
+    if isinstance(value, dict | list):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _find_active_values(item, join_pointer(pointer, str(key)))

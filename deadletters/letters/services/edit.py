@@ -14,6 +14,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
 from deadletters.connectors import typed_json
 from deadletters.connectors.celery import CeleryConnector
+from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message, field_error
 from deadletters.core.labels import get_label
@@ -173,11 +174,12 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
         return
     metadata = typed_json.decode(json.loads(letter.metadata))
     headers, properties = metadata["headers"], metadata["properties"]
-    is_for_celery = letter.origin.get("label") == CeleryConnector.label
+    connector = get_connectors().get(letter.source_table)  # It may have been removed from the settings.
+    is_for_celery = isinstance(connector, CeleryConnector) or letter.origin.get("label") == CeleryConnector.label
     if not celery_tasks.is_allowed_edit(
         before, after, headers=headers, content_type=properties.get("content_type"), is_for_celery=is_for_celery
     ):
-        problem = _("cannot be changed in this way: only the JSON arguments of a Celery task can be edited")
+        problem = _("is a Celery task, of which only JSON arguments can be edited")
         raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
 
 

@@ -1,6 +1,7 @@
 """Only the arguments of a Celery task can be edited, whichever connector imported it."""
 
 import json
+from base64 import b64encode
 
 import pytest
 from django.core.exceptions import ValidationError
@@ -19,6 +20,8 @@ REFUND = {"task": "shop.refund", "args": [], "kwargs": {}, "options": {}}
 CANVAS = {"callbacks": [{**REFUND, "task": "shop.mail", "kwargs": {"password": "x"}}], "errbacks": None, "chain": None}
 TASK = [[1], {"coupon": "a"}, CANVAS]
 PROTOCOL_1 = {**HEADERS, "args": [1], "kwargs": {}, "callbacks": None}
+LOOKALIKE = {"task": "resize", "id": 7, "width": -1}
+ENVELOPE = b64encode(json.dumps({"body": "W10=", "headers": HEADERS, "properties": {}}).encode()).decode()
 
 
 def add(memory, body, **fields):
@@ -44,6 +47,7 @@ MASKED = json.loads(json.dumps(CANVAS).replace('"x"', '"MASK"'))
         (PROTOCOL_1, {**PROTOCOL_1, "args": [2]}, {"headers": {}}),
         ("[[1", [[1], {}, {"callbacks": None}], {}),
         ({"task": "sweep"}, {"task": "mop"}, {"headers": {}}),
+        (LOOKALIKE, {**LOOKALIKE, "width": 1}, {"headers": {}}),
     ],
 )
 def test_arguments_can_be_edited_repeatedly(memory, lead, before, after, fields):
@@ -71,6 +75,14 @@ def test_arguments_can_be_edited_repeatedly(memory, lead, before, after, fields)
         ("damaged", PROTOCOL_1, {"headers": {}}),
         ("damaged", [[], {}, {"chain": [REFUND]}], {}),
         ("eyJib2R5", {"body": "[]", "headers": HEADERS, "properties": {}}, {"headers": {}}),
+        ("damaged", {"headers": HEADERS, "content-type": "application/json", "args": [1]}, {"headers": {}}),
+        (ENVELOPE, {"a": 1}, {"headers": {}}),
+        (LOOKALIKE, {**LOOKALIKE, "task": "shop.refund"}, {"headers": {}}),
+        (LOOKALIKE, {**LOOKALIKE, "errbacks": [REFUND]}, {"headers": {}}),
+        (LOOKALIKE, {**LOOKALIKE, "args": [REFUND]}, {"headers": {}}),
+        ([[REFUND, {**REFUND, "task": "a"}], {}, None], [[{**REFUND, "task": "a"}, REFUND], {}, None], {}),
+        ([[], {"on_error": REFUND}, None], [[], {"on_success": REFUND}, None], {}),
+        ("pickled", {"a": 1}, {"headers": {}, "properties": {"content_type": "application/x-python-serialize"}}),
         ("pickled", [[], {}, None], {"properties": {"content_type": "application/x-python-serialize"}}),
         ("zipped", [[], {}, None], {"headers": {**HEADERS, "compression": "application/x-gzip"}}),
     ],
