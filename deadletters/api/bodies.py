@@ -73,7 +73,7 @@ class VersionedBody(ReasonBody):
     )
 
 
-class Recovery(VersionedBody):
+class RecoveryRequest(VersionedBody):
     acknowledge_warnings = serializers.BooleanField(
         required=False, help_text="You have read the record's `warnings`. Without it, the answer is 409 if it has any."
     )
@@ -158,10 +158,11 @@ class PlanOptions(Body):
     stop_share = serializers.FloatField(required=False, help_text="Failure rate, up to 1, also required for a stop.")
     deadline_seconds = serializers.IntegerField(required=False, help_text="Time to wait for each outcome.")
     include_held = serializers.BooleanField(required=False)
+    skip_warned = serializers.BooleanField(required=False, help_text="Skip the letters that have warnings.")
     starts_at = TimeField(**CLEARABLE)
 
 
-class RunStart(Recovery):
+class RunStart(RecoveryRequest):
     count = serializers.IntegerField(
         required=False, help_text=f"The expected `totals.waiting`. Required for more than {CONFIRM_ABOVE} letters."
     )

@@ -122,7 +122,7 @@ class LetterRecover(Endpoint):
     @Operation(
         id="recover_letter",
         permissions=(VIEW, ACTIONS["recover"].permission),
-        body=bodies.Recovery,
+        body=bodies.RecoveryRequest,
         response=shapes.Outcome,
         status=HTTPStatus.ACCEPTED,
     )
@@ -291,7 +291,7 @@ class Receipts(Endpoint):
         dead_letter_id = reporting.report_receipt(user=request.user, token=data["token"])
         if dead_letter_id is None:
             message = _("The receipt was recorded, but the letter has since failed again or been edited.")
-            return error_response(HTTPStatus.CONFLICT, "failed_again", message)
+            return error_response(HTTPStatus.CONFLICT, "superseded", message)
         return {"dead_letter_id": str(dead_letter_id), "outcome": "recovered"}
 
 

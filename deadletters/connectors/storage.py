@@ -426,7 +426,7 @@ class _Serializer:
         return {
             # Leaves room for the truncation marker within the limits of the outbox and of builds.
             "message_type": self.excerpt(message.type, _MAX_TYPE_LENGTH) or "unknown",
-            "generation": self.excerpt(message.build, 150),
+            "generation": self.excerpt(TOKEN_PATTERN.sub(MASK, message.build), 150),
             "destination": destination,
             "stream_id": uuid5(_NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
             "event_data": event_data,

@@ -21,7 +21,7 @@ from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
 from queues import outbox
 from queues.conf import conf
-from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, Recovery, RecoveryAttempt, RejectedMessage
+from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, LoadedRecovery, RecoveryAttempt, RejectedMessage
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
@@ -119,11 +119,11 @@ class Store:
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
-    ) -> Mapping[tuple[UUID, int], Recovery]:
+    ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
         """Return the token of each delivery cycle, with its letter if a connector is about to redeliver that."""
         rows = fetch_all(_TOKENS_SQL, [uuid_array([pk for pk, _ in cycles]), [cycle for _, cycle in cycles]])
         letters = load_letters([secret for _, _, secret in rows], max_bytes)
-        return {(pk, cycle): Recovery(format_token(secret), letters.get(secret)) for pk, cycle, secret in rows}
+        return {(pk, cycle): LoadedRecovery(format_token(secret), letters.get(secret)) for pk, cycle, secret in rows}
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""

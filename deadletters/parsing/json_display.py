@@ -8,7 +8,7 @@ from typing import Any
 from deadletters.parsing.masked_json import RawJSON, dump_json, mask_json_prefix
 from deadletters.parsing.pointers import MAX_POINTER, join_pointer
 from queues.core.payloads import measure_depth
-from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_and_truncate, mask_text
+from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_and_truncate, mask_key, mask_text
 from queues.core.text import escape_controls, truncate
 
 # Larger documents are not parsed. Only their first PREVIEW_LENGTH characters are shown.
@@ -66,7 +66,7 @@ def get_headers(metadata: str, key: str = "headers") -> list[tuple[str, str]]:
     headers = _parse_headers(metadata, key)
     secret_keys = find_secret_keys(headers.items())
     return [
-        (name, MASK if name in secret_keys else escape_controls(_format_header(value)))
+        (mask_key(name), MASK if name in secret_keys else escape_controls(_format_header(value)))
         for name, value in list(headers.items())[:MAX_HEADERS]
     ]
 
@@ -118,7 +118,7 @@ def _iter_lines(
                 child,
                 pointer=join_pointer(pointer, key),
                 depth=depth + 1,
-                label=f"{dump_json(truncate(key, MAX_KEY_LENGTH))}: ",
+                label=f"{dump_json(truncate(mask_key(key), MAX_KEY_LENGTH))}: ",
                 comma="," if number < len(value) else "",
                 is_secret=key in secret_keys,
             )

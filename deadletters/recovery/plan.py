@@ -33,6 +33,7 @@ class Plan:
         stop_share: Minimum failure rate, from 0 to 1, for an automatic stop.
         deadline_seconds: Time after which a sent item without an outcome times out.
         include_held: Also send letters that an operator has put on hold.
+        skip_warned: Skip letters that have warnings, instead of acknowledging them.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -44,6 +45,7 @@ class Plan:
     stop_share: float = 0.2
     deadline_seconds: int = 3600
     include_held: bool = False
+    skip_warned: bool = False
     starts_at: datetime | None = None
 
     def __post_init__(self) -> None:
@@ -58,8 +60,9 @@ class Plan:
         if not (_is_number(self.stop_share) and 0 < self.stop_share <= 1):
             raise field_error("stop_share", _("must be more than 0 and at most 1"))
         _validate_integer("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
-        if not isinstance(self.include_held, bool):
-            raise field_error("include_held", _("must be true or false"))
+        for name in ("include_held", "skip_warned"):
+            if not isinstance(getattr(self, name), bool):
+                raise field_error(name, _("must be true or false"))
         if self.starts_at is not None and self.starts_at.tzinfo is None:
             raise field_error("starts_at", _("must include a time zone"))
 
@@ -113,6 +116,8 @@ class Plan:
         parts.append(_("time out after %(duration)s") % {"duration": format_duration(self.deadline_seconds)})
         if self.include_held:
             parts.append(_("including held letters"))
+        if self.skip_warned:
+            parts.append(_("skipping letters with warnings"))
         return ", ".join(parts)
 
 

@@ -35,7 +35,10 @@ _RISK_LABELS = {
         gettext_noop("This error is still occurring"),
         gettext_noop("It occurred in the last 5 minutes. These letters may fail again unless it has been fixed."),
     ),
-    "warnings": (gettext_noop("Letters with warnings"), gettext_noop("Starting the run sends these letters too.")),
+    "warnings": (
+        gettext_noop("Letters with warnings"),
+        gettext_noop("They are sent too, unless you skip them."),
+    ),
     "no_worker": (
         gettext_noop("No worker is running"),
         gettext_noop("The messages will wait in their queue for a worker."),

@@ -23,9 +23,9 @@ from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
-from deadletters.models.reasons import StopReason
+from deadletters.models.reasons import ItemReason, StopReason
 from deadletters.parsing.patches import Patch
-from deadletters.recovery import store
+from deadletters.recovery import snapshot, store
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
@@ -135,7 +135,9 @@ def start(
         raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
     if count is None and waiting > CONFIRM_ABOVE:
         raise field_error("count", _("must be given for more than %(limit)s letters") % {"limit": CONFIRM_ABOVE})
-    if run.warnings and not acknowledge_warnings:
+    if plan.skip_warned:
+        waiting -= snapshot.skip_warned_items(run_id, ItemReason.HAS_WARNINGS)
+    elif run.warnings and not acknowledge_warnings:
         message = _("The run was not started, because its letters have warnings that you must acknowledge:")
         text = " ".join([message, *map(mask_text, run.warnings)])
         raise ValidationError({"acknowledge_warnings": ValidationError(text, code="has_warnings")})

@@ -15,7 +15,7 @@ from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import Letters, Matching, Replay, Scope, parse_scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RunState
-from deadletters.models.reasons import StopReason
+from deadletters.models.reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.replays import replayable_letters
 
@@ -68,17 +68,26 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
  WHERE NOT EXISTS (SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = selected.id)
 """
 
-# Each row has a warning, the number of distinct warnings, and the number of letters that have any.
-_WARNINGS_SQL = """
-WITH letters AS MATERIALIZED (
-    SELECT deadletters_get_warnings(i.dead_letter_id) AS warnings
+_WARNED_ITEMS_SQL = """
+    SELECT i.item_id, w.warnings
       FROM deadletters_recovery_items i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
-     WHERE i.run_id = %s AND i.state = 'waiting' AND (l.origin ? 'warnings' OR l.recoveries_total > 0)
-)
-SELECT warning, count(*) OVER (), (SELECT count(*) FROM letters WHERE cardinality(warnings) > 0)
-  FROM letters, unnest(warnings) AS warning GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT %s
+     CROSS JOIN LATERAL deadletters_get_warnings(l.dead_letter_id) AS w(warnings)
+     WHERE i.run_id = %(run)s AND i.state = 'waiting' AND (l.origin ? 'warnings' OR l.recoveries_total > 0)
+       AND cardinality(w.warnings) > 0
 """
+
+# Each row has a warning, the number of distinct warnings, and the number of letters that have any.
+_WARNINGS_SQL = f"""
+WITH items AS MATERIALIZED ({_WARNED_ITEMS_SQL})
+SELECT warning, count(*) OVER (), (SELECT count(*) FROM items)
+  FROM items, unnest(warnings) AS warning GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT %(limit)s
+"""  # noqa: S608 - built from constants
+
+_SKIP_WARNED_SQL = f"""
+UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, ended_at = now()
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ({_WARNED_ITEMS_SQL}) w WHERE NOT w.warnings <@ %(allowed)s::text[]))
+"""  # noqa: S608 - built from constants
 
 
 def take_snapshot(run: RecoveryRun) -> None:
@@ -134,12 +143,19 @@ def _insert_items(run_id: UUID, scope: Scope) -> int:
 
 
 def _save_warnings(run_id: UUID) -> None:
-    if rows := fetch_all(_WARNINGS_SQL, [run_id, MAX_WARNINGS]):
+    if rows := fetch_all(_WARNINGS_SQL, {"run": run_id, "limit": MAX_WARNINGS}):
         _, distinct, letters = rows[0]
         warnings = [warning for warning, *_ in rows]
-        if distinct > len(rows):
-            warnings.append(f"{distinct - len(rows):,} more warnings are not shown. Select fewer letters to read them.")
+        if distinct > len(rows):  # Nobody can acknowledge a warning that the review does not show.
+            letters -= skip_warned_items(run_id, ItemReason.TOO_MANY_WARNINGS, allowed=warnings)
         RecoveryRun.objects.filter(pk=run_id).update(warnings=warnings, warned_count=letters)
+
+
+def skip_warned_items(run_id: UUID, reason: ItemReason, allowed: Sequence[str] = ()) -> int:
+    """Skip the waiting items of a locked run whose letters have any other warning than these. Return their number."""
+    with connection.cursor() as cursor:
+        cursor.execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
+        return int(cursor.rowcount)
 
 
 def _get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:

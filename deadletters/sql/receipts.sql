@@ -11,6 +11,7 @@ BEGIN
 END $$;
 
 -- Returns the latest token of a letter's delivery cycle, or no row. A withdrawn message leaves its cycle to the next.
+-- "id + 0" keeps the planner from scanning the primary key backwards instead of using the letter's index.
 CREATE FUNCTION deadletters_get_token(p_letter uuid, p_cycle integer) RETURNS SETOF deadletters_recovery_tokens
 LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_recovery_tokens t
@@ -96,6 +97,8 @@ LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_tokens bigint[] := ARRAY(SELECT r.id FROM jsonb_to_recordset(p_receipts) AS r(id bigint));
     v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
+    v_confirmed_tokens bigint[];
+    v_confirmed_letters uuid[];
     v_closed uuid[];
     v_occurrences bigint[];
     v_items uuid[];
@@ -110,24 +113,25 @@ BEGIN
            AND (t.confirmed_at IS NULL OR r.succeeded_at > coalesce(t.succeeded_at, '-infinity'))
         RETURNING t.id, t.dead_letter_id
     )
-    SELECT array_agg(c.id), array_agg(c.dead_letter_id) INTO v_tokens, v_letters FROM confirmed c;
+    SELECT array_agg(c.id), array_agg(c.dead_letter_id) INTO v_confirmed_tokens, v_confirmed_letters FROM confirmed c;
 
+    -- A recovery has succeeded unless its own message failed afterwards, even if it can no longer close the letter.
     -- An occurrence shows its latest recovery, which may not be the one that succeeded.
-    SELECT coalesce(array_agg(t.dead_letter_id) FILTER (WHERE l.is_closed), '{}'),
-           array_agg(o.id) FILTER (WHERE l.is_closed OR l.has_succeeded AND o.recovery_sent_at <= t.issued_at),
-           array_agg(t.item_id) FILTER (WHERE l.has_succeeded), array_agg(l.current_item_id) FILTER (WHERE l.is_closed)
+    SELECT coalesce(array_agg(t.dead_letter_id) FILTER (WHERE r.closes_letter), '{}'),
+           array_agg(o.id) FILTER (WHERE r.closes_letter OR r.has_succeeded AND o.recovery_sent_at <= t.issued_at),
+           array_agg(t.item_id) FILTER (WHERE r.has_succeeded), array_agg(r.current_item_id) FILTER (WHERE r.closes_letter)
       INTO v_closed, v_occurrences, v_items, v_current_items
       FROM deadletters_recovery_tokens t
      CROSS JOIN LATERAL (
            SELECT l.current_item_id,
-                  NOT failed.is_later AND l.edited_version IS NOT DISTINCT FROM t.edited_version AS is_closed,
+                  NOT failed.is_later AND l.edited_version IS NOT DISTINCT FROM t.edited_version AS closes_letter,
                   NOT failed.is_later OR t.failed_at IS NULL AS has_succeeded
              FROM wh_dead_letters l, deadletters_failed_after(t, l.origin IS NULL) AS failed(is_later)
-            WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
+            WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) r
       LEFT JOIN LATERAL (
            SELECT * FROM deadletters_occurrences o
             WHERE o.dead_letter_id = t.dead_letter_id AND o.number = t.occurrence_number LIMIT 1) o ON true
-     WHERE t.id = ANY (v_tokens);
+     WHERE t.id = ANY (v_confirmed_tokens);
 
     UPDATE wh_dead_letters l
        SET recovery_status = {{RecoveryStatus.RECOVERED}}, recovered_at = p_now, next_recovery_at = NULL,
@@ -136,7 +140,7 @@ BEGIN
            row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (v_closed) AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE;
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
-     WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_letters) EXCEPT SELECT unnest(v_closed)));
+     WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
     UPDATE deadletters_occurrences o SET outcome = 'recovered', skip_reason = NULL, recovery_ended_at = p_now
      WHERE o.id = ANY (v_occurrences || deadletters_latest_occurrences(v_closed))
        AND o.recovery_sent_at IS NOT NULL AND o.outcome IS DISTINCT FROM 'recovered';

@@ -45,7 +45,7 @@ class FailedMessage:
     blocks_stream: bool = False
 
 
-class Recovery(NamedTuple):
+class LoadedRecovery(NamedTuple):
     """The token of a recovered outbox message, and any data that the store has loaded for its own transport."""
 
     token: str
@@ -108,7 +108,7 @@ class DeadLetterStore(Protocol):
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
-    ) -> Mapping[tuple[UUID, int], Recovery]:
+    ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
         """Load what is needed to publish recovered outbox messages, given the (letter id, cycle) of each.
 
         Nothing larger than `max_bytes` is loaded for one message. A message that has no token is omitted.

@@ -199,10 +199,15 @@ def mask(value: Any, _depth: int = MAX_DEPTH) -> Any:
         return MASK
     if isinstance(value, Mapping):
         secret_keys = find_secret_keys(value.items())
-        return {key: MASK if key in secret_keys else mask(item, _depth - 1) for key, item in value.items()}
+        return {mask_key(key): MASK if key in secret_keys else mask(item, _depth - 1) for key, item in value.items()}
     if isinstance(value, list | tuple):
         return [value[0], MASK] if is_secret_item(value, 1) else [mask(item, _depth - 1) for item in value]
     return mask_text(value) if isinstance(value, str) else value
+
+
+def mask_key(key: Any) -> Any:
+    """Mask a recovery token in a field name. Other rules do not apply, because names must stay distinct."""
+    return TOKEN_PATTERN.sub(MASK, key) if isinstance(key, str) and "dlr_" in key else key
 
 
 def mask_subject(subject_type: str, subject_id: str) -> str:

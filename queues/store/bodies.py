@@ -7,7 +7,7 @@ from uuid import UUID
 
 from django.db import connection
 
-from queues.core.dead_letters import Recovery
+from queues.core.dead_letters import LoadedRecovery
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.store.arrays import uuid_array
 
@@ -37,7 +37,7 @@ class Body(NamedTuple):
     scope: str | None = None
     is_event: bool = False
     flags: int | None = None
-    recovery: Recovery | None = None
+    recovery: LoadedRecovery | None = None
 
 
 _QUERIES = {

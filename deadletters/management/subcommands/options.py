@@ -19,6 +19,7 @@ _PLAN_OPTIONS = (
     "stop_share",
     "deadline_seconds",
     "include_held",
+    "skip_warned",
     "starts_at",
 )
 
@@ -117,6 +118,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
         "--deadline-seconds", type=int, help=f"timeout for each letter (default: {default.deadline_seconds:,})"
     )
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
+    group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
     group.add_argument(
         "--starts-at",
         metavar="TIME",

@@ -35,7 +35,7 @@ from deadletters.management.subcommands.options import (
 )
 from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
-from deadletters.models import RecoveryRun, RunState
+from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.parsing.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan
@@ -90,7 +90,9 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if context.options.edited_file:
         authorize(context.user, ACTIONS["recover"].permission)  # Before the edit is saved.
         draft = get_draft(dead_letter_id=letter_id, user=context.user)
-        edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
+        # Otherwise `recover` refuses below, and the same command must work once the flag is added.
+        if context.options.acknowledge_warnings or not DeadLetter.objects.only("pk").get(pk=letter_id).get_warnings():
+            edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
     recovery = recover(
         dead_letter_id=letter_id,
         user=context.user,
@@ -136,7 +138,8 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
             write_run(context, run_id)
         return SUCCESS
     try:
-        if run.warnings and options.yes and not options.acknowledge_warnings:  # Nobody may be reading the preview.
+        # With --yes, nobody may be reading the preview.
+        if run.warnings and options.yes and not (options.acknowledge_warnings or plan.skip_warned):
             raise CommandError(NOT_ACKNOWLEDGED)
         context.confirm("Recover these letters?")
     except CommandError:

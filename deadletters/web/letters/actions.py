@@ -30,7 +30,7 @@ from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import get_letter_or_404, get_notes_context, redirect_to_letter, render_letter
 
 RECOVER_MESSAGES = {
-    RecoverResult.SENT: gettext_lazy("Sent back to its queue. The letter is recovered when its handler succeeds."),
+    RecoverResult.SENT: gettext_lazy("Sent back to its queue. The letter is Recovered once its success is confirmed."),
     RecoverResult.RECOVERING: gettext_lazy("Not sent: %(by)s already started a recovery at %(at)s."),
     RecoverResult.RECOVERED: gettext_lazy("Not sent: %(by)s already recovered this letter at %(at)s."),
     RecoverResult.GIVEN_UP: gettext_lazy("Not sent: the letter was given up. Reopen it first."),

@@ -35,6 +35,7 @@ class StartForm(VersionedActionForm):
         label=_("Pace"), choices=PRESET_LABELS, initial="standard", required=False, widget=forms.RadioSelect
     )
     include_held = forms.BooleanField(label=_("Include letters that are on hold"), required=False)
+    skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
     count = forms.IntegerField(widget=forms.HiddenInput, required=False)
     reason = ReasonField()
 
@@ -118,7 +119,8 @@ class StartForm(VersionedActionForm):
         if "deadline_minutes" in overrides:
             overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
         preset = PRESETS[self.cleaned_data["preset"] or "standard"]
-        return replace(preset, include_held=self.cleaned_data["include_held"], **overrides)
+        choices = {name: self.cleaned_data[name] for name in ("include_held", "skip_warned")}
+        return replace(preset, **choices, **overrides)
 
 
 class RunActionForm(forms.Form):

@@ -230,13 +230,50 @@ def test_run_review_shows_every_distinct_warning(page, memory, operator, monkeyp
     assert is_sent()
 
 
-def test_run_says_how_many_warnings_it_omits(memory, operator, monkeypatch):
+def test_run_skips_a_letter_whose_warning_it_cannot_show(memory, operator, monkeypatch):
     monkeypatch.setattr(snapshot, "MAX_WARNINGS", 1)
     memory.add(warnings=["a", "b", "c"]), memory.add(warnings=["b"]), memory.add()
 
     run = RecoveryRun.objects.get(pk=run_services.prepare(user=operator, scope=ALL_LETTERS))
 
-    assert (run.warned_count, run.warnings[0], run.warnings[1][0]) == (2, "b", "2")
+    assert (run.warned_count, run.warnings) == (1, ["b"])
+    assert reason_counts(run.pk) == {"too_many_warnings": 1}
+
+
+@pytest.mark.parametrize("interface", ["page", "api", "command"])
+def test_run_can_skip_the_letters_with_warnings(page, memory, letter, operator, interface):
+    other = memory.add()
+    run = RecoveryRun.objects.get(pk=run_services.prepare(user=operator, scope=ALL_LETTERS))
+
+    if interface == "page":
+        response = page.get(run.get_absolute_url())
+        assert select(response, "#start input[name=skip_warned]")
+        page.post(get_url("run_start", run), get_form_data(response, "#start form.action-form") | {"skip_warned": "on"})
+    elif interface == "api":
+        APIClient("Operators").post(f"runs/{run.pk}/start/", {"plan": {"skip_warned": True}})
+    else:
+        shell.run("recover", "--everything", "--yes", "--skip-warned")
+
+    assert is_sent()
+    assert OutboxMessage.objects.get().dead_letter_id == other.pk
+
+
+def test_command_does_not_save_an_edit_that_it_will_not_send(letter, tmp_path):
+    (tmp_path / "edit.json").write_text("[1]")
+    arguments = ["recover", letter.pk, "--edited-file", tmp_path / "edit.json", "--comment", "typo"]
+
+    assert shows_warning(shell.run(*arguments).err)
+    assert shell.run(*arguments, "--acknowledge-warnings").code == 0
+
+
+def test_token_in_a_key_or_a_build_is_not_shown(page, memory, operator):
+    recover_and_drain(memory.add(), operator)
+    token = memory.redelivered[0].token
+    letter = memory.add(body=f'{{"{token}": 1}}'.encode(), headers={token: 1}, build=token)
+
+    responses = [page.get(letter.get_absolute_url()), APIClient("Viewers").get(f"letters/{letter.pk}/")]
+
+    assert not any(token in response.content.decode() for response in responses)
 
 
 def test_run_skips_a_letter_that_gained_a_warning_after_its_preview(memory, letter, operator):
