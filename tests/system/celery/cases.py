@@ -116,6 +116,12 @@ def in_seconds(seconds: float) -> datetime:
     return datetime.now(UTC) + timedelta(seconds=seconds)
 
 
+def send_revoked(s: Any) -> Any:
+    # A gevent worker is ready before it listens for commands, so it can miss the first one.
+    assert any(s.app.control.revoke(s.id, reply=True, limit=1, timeout=2) for _ in range(60))
+    return s("fail")
+
+
 # No letter
 case("succeed", RUNS_ONCE)
 case("succeed_late", RUNS_ONCE)
@@ -127,12 +133,7 @@ case("crash_once", runs(2, 0, 0), needs=(PROCESSES,))
 case("call_eagerly", RUNS_ONCE)
 case("expired", NEVER_RUNS, lambda s: s("fail").set(expires=in_seconds(-60)))
 case("expired_while_waiting", NEVER_RUNS, lambda s: s("fail").set(countdown=1.5, expires=1))
-case(
-    "revoked",
-    NEVER_RUNS,
-    lambda s: s.app.control.revoke(s.id, reply=True, limit=1, timeout=60) and s("fail"),
-    needs=(CONTROL,),
-)
+case("revoked", NEVER_RUNS, send_revoked, needs=(CONTROL,))
 case("terminate", RUNS_ONCE, needs=(PROCESSES, CONTROL))
 
 # Exceptions

@@ -91,7 +91,7 @@ def broadcast(name: str, task_id: str) -> None:
 
 
 def revoke(task_id: str) -> None:
-    assert app.control.revoke(task_id, reply=True, limit=1, timeout=60)
+    assert any(app.control.revoke(task_id, reply=True, limit=1, timeout=2) for _ in range(60))
 
 
 def send_marker(task_id: str) -> None:
