@@ -14,6 +14,7 @@ from kombu import compression
 from deadletters.connectors.celery.messages import is_task
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
+_OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")
 _DECOMPRESSORS: Mapping[str, Callable[[], Any]] = {
     "application/x-gzip": zlib.decompressobj,
     "application/x-bz2": bz2.BZ2Decompressor,
@@ -25,11 +26,25 @@ def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object)
     """Return the name and ID of a task of either protocol, or None for any other message."""
     if is_task(headers):
         return headers["task"], headers["id"]
-    if content_type == "application/json" and body.startswith(b"{") and b'"kwargs"' in body:
+    if content_type == "application/json" and b'"kwargs"' in (body := decompress(headers, body)):
         with suppress(ValueError, RecursionError):
             match json.loads(body):
                 case {"task": str(name), "id": str(task_id), "args": _, "kwargs": _}:
                     return name, task_id
+    return None
+
+
+def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str, Any]) -> str | None:
+    """Return the ID of a task, also of a protocol 1 task whose serializer keeps `identify_task` from reading it."""
+    content_type, correlation_id = properties.get("content_type"), properties.get("correlation_id")
+    if is_task(headers) and not ("lang" in headers or "root_id" in headers or body.startswith(b"[[")):
+        return None  # Other applications also have headers named `task` and `id`.
+    if task := identify_task(headers, body, content_type):
+        return task[1]
+    if content_type in _OPAQUE_TYPES and correlation_id and isinstance(correlation_id, str):
+        content = decompress(headers, body)
+        if all(word.encode() in content for word in (correlation_id, "task", "kwargs", "retries")):
+            return correlation_id
     return None
 
 

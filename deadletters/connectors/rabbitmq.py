@@ -32,12 +32,12 @@ from amqp.exceptions import (
 
 from deadletters.connectors import rabbitmq_wire as wire
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
-from deadletters.connectors.broker_tasks import identify_task
+from deadletters.connectors.broker_tasks import get_task_id, identify_task
 from deadletters.connectors.celery.messages import (
     ARGUMENT_HEADERS,
+    RECOVERED_TASK_HEADER,
     ROUTING_HEADER,
     get_own_token,
-    is_task,
     restart_task,
 )
 from deadletters.connectors.options import check_queue_options
@@ -70,6 +70,10 @@ REQUEUED_HEADER = "deadletters-requeued"
 REPEAT_WARNING = (
     "An import was interrupted after it had stored a message with this body. This may be the same failure again, "
     "so check that it has not been recovered already."
+)
+UNPAIRED_TASK_WARNING = (
+    "This Celery task uses protocol 1 with a serializer other than JSON. If its worker captures failures, the task "
+    "also has a letter from the Celery connector. Recover only that letter."
 )
 
 _ID_HEADERS = ("ce-id", "NServiceBus.MessageId")
@@ -293,7 +297,7 @@ class RabbitMQConnector(Connector):
         if backlog.remaining is None:
             backlog.measure(session)
         deliveries = self._take_batch(session, backlog)
-        unstored = list(deliveries)
+        unstored, checksums = list(deliveries), Counter(delivery.checksum for delivery in deliveries)
 
         def acknowledge() -> None:
             unstored.clear()
@@ -302,10 +306,11 @@ class RabbitMQConnector(Connector):
                 session.ping()  # This fails if the broker has closed the channel and taken the messages back.
                 # The broker passes these on to a quorum queue in steps, and drops the rest if the channel closes.
                 session.wait_for_consumers(backlog.queue, backlog.consumers, seconds=ACK_TIMEOUT_SECONDS)
+            unsettled.subtract(checksums)
 
         if not (deliveries or backlog.consumers):
             return
-        queue, checksums = backlog.queue, Counter(delivery.checksum for delivery in deliveries)
+        queue = backlog.queue
         is_counted = any(0 < delivery.delivery_count < RISKY_DELIVERY_COUNTS.stop for delivery in deliveries)
         consumer_warning = f'"{queue}" has another consumer. The messages that it takes are not imported.'
         limit_warning = (
@@ -318,11 +323,12 @@ class RabbitMQConnector(Connector):
                 may_be_stored = delivery.is_repeat and unsettled[delivery.checksum] > 0
                 unsettled[delivery.checksum] -= may_be_stored
                 messages.append(self._convert(session, delivery, may_be_stored=may_be_stored))
+            unsettled.update(checksums)
             yield Batch(
                 messages=messages,
-                cursor=unsettled + checksums,
+                cursor=+unsettled,
                 acknowledge=acknowledge,
-                acknowledged_cursor=+unsettled,
+                acknowledged_cursor=unsettled - checksums,
                 warnings=[consumer_warning] if backlog.consumers else [],
                 warnings_if_interrupted=[limit_warning] if is_counted else [],
                 is_incomplete=backlog.consumers > 0,
@@ -377,12 +383,11 @@ class RabbitMQConnector(Connector):
             route, warnings = _plan_route(session, delivery, diagnosis, destination, queue in self.destinations)
             properties |= route
         message_id = properties.get("message_id")
-        variant = ""
-        if _is_celery_task(headers, delivery.body):
+        if task_id := get_task_id(headers, delivery.body, properties):
             headers = {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
-            message_id = message_id or headers["id"]
-        elif is_task(headers) or not identify_task(headers, delivery.body, properties.get("content_type")):
-            variant = _describe_variant(delivery, diagnosis)  # A task must still match its worker's report.
+            message_id = message_id or task_id
+            if not identify_task(headers, delivery.body, properties.get("content_type")):
+                warnings.append(UNPAIRED_TASK_WARNING)
         return ImportedMessage(
             body=delivery.body,
             type=get_message_type(headers) or str(properties.get("type", "")) or destination or queue,
@@ -390,8 +395,8 @@ class RabbitMQConnector(Connector):
             unrecoverable_reason="" if destination else reason,
             # An exchange can route copies of one message to several queues, and each copy can fail.
             identity=f"{destination or queue}/{message_id}" if message_id else None,
-            token=get_own_token(headers, headers.get("id")),
-            variant=variant,
+            token=get_own_token(headers, task_id or headers.get("id")),
+            variant="" if task_id else _describe_variant(delivery, diagnosis),  # A task must match its worker's report.
             failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
             is_first_fetch=not (delivery.is_repeat if diagnosis.failed_at else may_be_stored),
             headers=headers,
@@ -414,8 +419,9 @@ class RabbitMQConnector(Connector):
         if not is_planned:  # The letter comes from a file or an earlier version.
             properties |= {"routing_keys": diagnosis.routing_keys, "expiration": diagnosis.expiration}
         keys = properties["routing_keys"]
-        if _is_celery_task(headers, message.body):
-            headers, properties["expiration"] = restart_task(headers), None
+        if task_id := get_task_id(headers, message.body, properties):
+            # These headers also override the fields in the body of a protocol 1 task.
+            headers, properties["expiration"] = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}, None
             # Celery sends a retry to the queue that the routing key names, unless the worker restores the exchange.
             keys = [message.destination, *keys]
             if diagnosis.routing_keys and diagnosis.exchange and not diagnosis.exchange.startswith("celery_delayed_"):
@@ -523,7 +529,7 @@ def _plan_route(
     session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str, is_configured: bool
 ) -> tuple[dict[str, Any], list[str]]:
     """Return the properties that route a recovery as the message was routed, and any warnings about it."""
-    warnings, is_celery_task = [], _is_celery_task(delivery.headers, delivery.body)
+    warnings, is_celery_task = [], bool(get_task_id(delivery.headers, delivery.body, delivery.properties))
     if diagnosis.doubt and not is_configured:
         warnings.append(diagnosis.doubt)
     if diagnosis.queue not in ("", destination):
@@ -560,11 +566,6 @@ def _plan_route(
     elif diagnosis.expiration:
         route["expiration"] = diagnosis.expiration
     return route, warnings
-
-
-def _is_celery_task(headers: Mapping[str, Any], body: bytes) -> bool:
-    """Return True for a task of protocol 2. Other applications also have headers named `task` and `id`."""
-    return is_task(headers) and ("lang" in headers or "root_id" in headers or body.startswith(b"[["))
 
 
 def _describe_variant(delivery: _Delivery, diagnosis: Diagnosis) -> str:

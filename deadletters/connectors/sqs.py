@@ -13,7 +13,7 @@ from http import HTTPStatus
 from typing import Any
 
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
-from deadletters.connectors.broker_tasks import close_envelope, open_envelope
+from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.celery.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.connectors.options import check_queue_options
 from deadletters.parsing.fingerprints import CUSTOM_KEY
@@ -278,7 +278,7 @@ def _convert(
             body=body,
             headers={name: value for name, value in task_headers.items() if name not in ARGUMENT_HEADERS},
             properties={**imported.properties, **properties, "MessageAttributes": headers},
-            token=get_own_token(task_headers, task_headers.get("id")),
+            token=get_own_token(task_headers, task_headers.get("id") or get_task_id(task_headers, body, properties)),
             # The name of the SQS queue can have a prefix, and has no dots.
             consumer_queue=str(routing.get("routing_key") or "") if isinstance(routing, dict) else "",
         )

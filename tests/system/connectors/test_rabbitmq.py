@@ -12,7 +12,7 @@ import pytest
 import trustme
 from amqp import Message
 from django.db import OperationalError, connection
-from kombu import Connection
+from kombu import Connection, Producer
 
 from deadletters.connectors import TOKEN_HEADER, ConnectorError, rabbitmq, rabbitmq_wire
 from deadletters.connectors.celery.messages import ROUTING_HEADER, get_own_token
@@ -456,6 +456,23 @@ def test_celery_task_starts_afresh_and_can_be_retried_and_confirmed(broker, lea)
         assert get_own_token(message.headers, task["id"])
 
     assert_fails_again(broker, lea, import_letter(broker), reject)
+
+
+@pytest.mark.parametrize(("serializer", "compression"), [("json", None), ("json", "gzip"), ("pickle", None)])
+def test_celery_task_of_protocol_1_starts_afresh_and_keeps_its_token(broker, lea, serializer, compression):
+    broker.declare_simple()
+    task = {"task": "shop.charge", "id": str(uuid4()), "args": [], "kwargs": {}, "retries": 3}
+    options = {"serializer": serializer, "compression": compression, "correlation_id": task["id"], "expiration": 60}
+    Producer(broker.channel).publish(task, routing_key=broker.work, **options)
+    broker.reject(broker.work)
+    letter = import_letter(broker)
+    assert get_warnings(letter) == ([] if serializer == "json" else [rabbitmq.UNPAIRED_TASK_WARNING])
+
+    recover_and_drain(letter, lea)
+
+    message = broker.reject(broker.work)
+    assert (message.headers["retries"], message.properties.get("expiration")) == (0, None)
+    assert import_letter(broker).occurrences.get(number=1).outcome == "failed_again"
 
 
 def test_expired_celery_task_runs_and_is_confirmed_by_a_capturing_worker(broker, lea, tmp_path, monkeypatch):
