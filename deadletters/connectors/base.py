@@ -36,6 +36,7 @@ class ImportedMessage:
             in all three is ignored, which makes it safe to import a batch twice. None means that the source cannot
             tell failures apart. A match is then ignored only while its letter still awaits recovery.
         is_first_fetch: The source knows that it has not handed out this failure before, so it is never ignored.
+        is_rejected: The consumer that reports this failure has rejected the message, so its broker may report it too.
         headers: Values can be strings, bytes, numbers, booleans, None, datetimes, lists and dictionaries. Their types
             are preserved.
         properties: Any other values that redelivery needs. They are stored like headers.
@@ -59,6 +60,7 @@ class ImportedMessage:
     token: str | None = None
     failure_id: str | None = ""
     is_first_fetch: bool = False
+    is_rejected: bool = False
     headers: Mapping[str, Any] = field(default_factory=dict)
     properties: Mapping[str, Any] = field(default_factory=dict)
     failure: Failure | None = None

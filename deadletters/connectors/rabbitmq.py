@@ -59,7 +59,7 @@ GET_TIMEOUT_SECONDS = 60
 """Giving up on a large message that the broker is slow to read would count as a delivery."""
 ACK_TIMEOUT_SECONDS = 20
 RISKY_DELIVERY_COUNTS = range(10, 20)
-"""Close to RabbitMQ's default limit of 20. A higher count is the one that the message reached where it failed."""
+"""Close to RabbitMQ's default limit of 20. A message with a higher count is in a queue without that limit."""
 QUEUE_CACHE_SECONDS = 5
 MAX_LOOKUP_BYTES = 200
 """RabbitMQ truncates an error that quotes longer names, and fails if the cut is inside a character."""
@@ -86,8 +86,8 @@ class _Delivery:
     """A message that was taken from a dead-letter queue and is not acknowledged yet.
 
     Attributes:
-        is_repeat: An earlier import may have taken it. RabbitMQ 4 also says so if a quorum queue rejected it.
-        delivery_count: How often it was returned to a quorum queue. On RabbitMQ 4, that can be the one where it failed.
+        is_repeat: It was delivered before: to an import or, on RabbitMQ 4, in the quorum queue where it failed.
+        delivery_count: Its returns to a quorum queue. RabbitMQ 4 includes those to the queue where it failed.
     """
 
     queue: str
@@ -335,7 +335,7 @@ class RabbitMQConnector(Connector):
             )
         finally:
             with suppress(OSError, AMQPError):
-                for delivery in unstored:  # Protect the messages that could not be stored for the second time.
+                for delivery in unstored:  # Protect a message that an earlier import also failed to store.
                     if delivery.is_repeat and not self._move_to_end(session, delivery):
                         break
 
@@ -413,6 +413,7 @@ class RabbitMQConnector(Connector):
         headers = remove_failure_headers(message.headers) | {TOKEN_HEADER: message.token}
         headers.pop("CC", None)
         properties = dict(message.properties)
+        # Read the original route. The destination counts as consumed, so that it is not taken for a delay queue.
         diagnosis = diagnose(message.headers, "", lambda queue: int(queue == message.destination))
         diagnosis = diagnosis if diagnosis.queue == message.destination else Diagnosis()
         is_planned = "routing_keys" in properties

@@ -27,7 +27,7 @@ class Sightings(NamedTuple):
 
     @classmethod
     def load(cls, stored: Mapping[str, Any] | None, owner_side: str | None) -> Self:
-        """Read a letter's sightings. The one that created the letter is not written down."""
+        """Read a letter's sightings. If none are stored, it has only that of the side that created it."""
         return cls(**stored) if stored else cls([[owner_side, None, 1]], [])
 
     def add(self, side: str, token: object, number: int) -> Self:

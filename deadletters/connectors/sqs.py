@@ -149,9 +149,8 @@ class SQSConnector(Connector):
         if destination is None:
             return None, []
         warnings = []
-        # A message that nobody received before us was sent straight here, for example by SNS or Lambda.
-        was_moved = reported or int(message["Attributes"].get("ApproximateReceiveCount", 1)) > 1
-        if set(sources) - {destination} or not (was_moved or configured):
+        # SNS or Lambda may have sent the message straight here. A failed import also raises the receive count.
+        if set(sources) - {destination} or not (reported or configured):
             warnings.append(f'Recovery sends this message to "{destination}", but it may have failed elsewhere.')
         if destination not in sources and not any(destination in list_sources(other) for other in self.queues):
             warnings.append(

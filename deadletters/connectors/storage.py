@@ -60,7 +60,7 @@ SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destinat
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
        l.original_id, coalesce(l.origin ->> 'side', CASE l.origin ->> 'label' WHEN 'Celery' THEN 'worker' END),
        (l.origin -> 'sightings')::text, l.occurrence_count,
-       l.last_recovery_at, l.current_item_id, l.recovery_status
+       l.last_recovery_at, l.current_item_id, l.recovery_status, l.origin ? 'is_rejected'
   FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
  ORDER BY l.dead_letter_id
@@ -100,6 +100,7 @@ class _Letter(NamedTuple):
     last_recovery_at: datetime | None
     current_item_id: UUID | None
     status: int
+    is_rejected: bool | None
 
     @property
     def sightings(self) -> Sightings:
@@ -153,7 +154,9 @@ class _Entry:
         """Return the result of `Sightings.pair` if the other side has already reported this failure."""
         failed_at, recovered_at = self.message.failed_at, letter.last_recovery_at
         # A failure after a recovery, but without its token, belongs to a task that was sent again with the same ID.
-        if not self.side or (not self.message.token and failed_at and recovered_at and failed_at > recovered_at):
+        # The exception is a rejection, which a busy worker can send to the broker long after it has reported it.
+        is_later = not self.message.token and failed_at and recovered_at and failed_at > recovered_at
+        if not self.side or (is_later and not (self.side == BROKER and letter.is_rejected)):
             return None
         return letter.sightings.pair(self.side, self.message.token, self.import_key)
 
@@ -419,6 +422,7 @@ class _Serializer:
             "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in warnings],
             "is_read_only": not self.connector.supports_edits,
             "side": entry.side,
+            "is_rejected": message.is_rejected,
         }
         failed_at = None
         if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:

@@ -118,6 +118,7 @@ class CeleryConnector(Connector):
         attempts: int = 0,
         warnings: Sequence[str] = (),
         is_acknowledged: bool = False,
+        is_rejected: bool = False,
     ) -> None:
         """Write a message that a worker received to the spool, without decoding it or using the database.
 
@@ -154,6 +155,7 @@ class CeleryConnector(Connector):
             "error": failure.text,
             "error_structure": failure.structure(),
             "reason": int(reason),
+            "is_rejected": is_rejected,
             "failed_at": datetime.now(UTC),
             "attempts": attempts,
             "build": conf().generation,

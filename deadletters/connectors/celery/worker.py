@@ -179,7 +179,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.end(_describe_error(sys.exception() or Reject("The worker rejected the task before it started.")))
         if requeue and not self.acknowledged:
             self.outcome = Outcome(states.RETRY)
-        self.record(is_queued=_keeps_rejected(self.message) and not self.acknowledged)
+        self.record(is_queued=_keeps_rejected(self.message) and not self.acknowledged, is_rejected=True)
         super().reject(requeue=requeue)
 
     def send_event(self, type: str, **fields: Any) -> None:  # noqa: A002 - Celery's name
@@ -209,7 +209,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.acknowledged or self.outcome.state != states.FAILURE:
             self.record()
 
-    def record(self, *, is_queued: bool = False) -> None:
+    def record(self, *, is_queued: bool = False, is_rejected: bool = False) -> None:
         """Write the outcome, if there is one, to the spool. `is_queued` means that the broker keeps the message."""
         outcome, connector = self.outcome, self.consumer.connector
         if outcome is None or self.is_recorded or (is_queued and self.is_interrupted):
@@ -237,6 +237,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     attempts=retries + 1 if isinstance(retries, int) else 1,
                     warnings=warnings,
                     is_acknowledged=self.acknowledged,
+                    is_rejected=is_rejected and not self.acknowledged,
                 )
             elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
                 connector.confirm(task_name=self.type, token=self.recovery.token)
@@ -378,4 +379,5 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
                     time_limits=fields.get("timelimit"),
                     worker=self.hostname,
                     warnings=[STILL_QUEUED_WARNING] if is_rejected and _keeps_rejected(message) else [],
+                    is_rejected=is_rejected,
                 )

@@ -99,6 +99,15 @@ def test_late_report_does_not_reopen_a_letter_that_was_recovered_meanwhile(conne
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.REDELIVERED
 
 
+def test_rejection_that_reaches_the_broker_after_the_recovery_is_paired_once(lead):
+    report("worker", is_rejected=True)
+    recover_and_drain(DeadLetter.objects.get(), lead)
+
+    for status in (RecoveryStatus.REDELIVERED, RecoveryStatus.PENDING):
+        report("queue", failed_at=timezone.now())
+        assert DeadLetter.objects.get().recovery_status == status
+
+
 def test_task_that_was_sent_again_is_not_taken_for_a_late_report(lead):
     report("worker")
     letter = recover_and_drain(DeadLetter.objects.get(), lead)

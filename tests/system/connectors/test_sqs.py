@@ -67,15 +67,18 @@ def test_source_queue_is_not_guessed_if_several_share_the_dead_letter_queue(sqs)
 @pytest.mark.slow
 def test_doubts_about_the_destination_or_the_way_back_are_warnings(sqs, connect):
     sqs.client.set_queue_attributes(QueueUrl=sqs.url, Attributes={"MaximumMessageSize": "1024"})
-    sqs.add_failures(1)
     sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="from a topic")
+    sqs.client.receive_message(QueueUrl=sqs.dead_letter_url, VisibilityTimeout=0)  # As a failed import does.
+    import_from_source()
+    connect(sqs, destinations={sqs.dead_letter_queue: sqs.queue})
+    sqs.add_failures(1)
     sqs.client.send_message(QueueUrl=sqs.url, MessageBody="x" * 1_000)
     sqs.fail_redelivered()
     import_from_source()
     sqs.add_failures(1)
     connect(sqs, destinations={sqs.dead_letter_queue: "elsewhere"})
 
-    moved, sent_directly, large, misrouted = (letter.origin.get("warnings", []) for letter in import_from_source())
+    sent_directly, moved, large, misrouted = (letter.origin.get("warnings", []) for letter in import_from_source())
 
     assert (moved, len(sent_directly), large, len(misrouted)) == ([], 1, [NO_ROOM_WARNING], 2)
 
