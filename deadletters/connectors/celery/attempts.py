@@ -79,8 +79,8 @@ class Attempt:
     """Collects Celery's signals about one task, for as long as `observe()` is active.
 
     Attributes:
-        is_retried: A retry of the task was published.
-        has_reused_id: Another message was published with the task's name and ID.
+        retries: The number of earlier attempts.
+        published: The `retries` header of each message that was published with the task's name, by its ID.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
             while it handles a lost connection has one for all its life.
     """
@@ -88,9 +88,9 @@ class Attempt:
     task_name: str
     task_id: str
     recovery: Recovery | None
+    retries: int = 0
     outcome: Outcome | None = None
-    is_retried: bool = False
-    has_reused_id: bool = False
+    published: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
 
     @contextmanager
@@ -101,6 +101,11 @@ class Attempt:
             yield
         finally:
             _current.reset(previous)
+
+    @property
+    def is_retried(self) -> bool:
+        retries = self.published.get(self.task_id)
+        return isinstance(retries, int) and retries > self.retries
 
 
 class Report(NamedTuple):
@@ -145,7 +150,9 @@ class ObservedTrace:
                     _get_outcome_path(self.directory, self.attempt.task_id, os.getpid()).write_text(outcome.dump())
             raise
         outcome = self.attempt.outcome
-        return result if outcome is None or outcome.state == states.SUCCESS else Report(result, outcome)
+        if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
+            return result if result[0] else Report(result, Outcome(states.RETRY))
+        return result if outcome.state == states.SUCCESS else Report(result, outcome)
 
 
 def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:
@@ -205,12 +212,11 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
             headers[REPLACEMENT_HEADER] = task_id
 
 
-def _record_retry(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
+def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     attempt = _current.get()
     if attempt and sender == attempt.task_name:
         fields = _get_fields(headers, body)
-        attempt.is_retried |= bool(fields.get("retries"))
-        attempt.has_reused_id |= str(fields.get("id")) == attempt.task_id
+        attempt.published[str(fields.get("id"))] = fields.get("retries")
 
 
 def _get_fields(headers: dict[str, Any], body: Any) -> dict[str, Any]:
@@ -247,13 +253,13 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
     if isinstance(own_error, Ignore):
         return Outcome(states.RETRY if _was_raised_in(own_error, Task.replace) else states.IGNORED)
     if isinstance(own_error, Retry):
-        if attempt.has_reused_id:  # The task has reset its count of retries.
+        if own_error.sig is not None and own_error.sig.id in attempt.published:  # It has its own ID or count.
             return Outcome(states.RETRY)
         return Outcome.from_error(own_error, RETRY_NOT_SENT_WARNING)
     # Celery reports these two like errors of the task if it cannot encode the result or publish the next task.
     is_done = isinstance(own_error, EncodeError | OperationalError) and state is not None
     is_done = is_done and not _was_raised_in(own_error, task.run, task.before_start)
-    warnings = [WORK_DONE_WARNING] * is_done + [REUSED_ID_WARNING] * attempt.has_reused_id
+    warnings = [WORK_DONE_WARNING] * is_done + [REUSED_ID_WARNING] * (attempt.task_id in attempt.published)
     outcome = Outcome.from_error(own_error, *warnings)
     if outcome.failure and error and error is not own_error:
         detail = {**outcome.failure.detail, "error while handling the failure": format_summary(error)}
@@ -284,4 +290,4 @@ signals.task_prerun.connect(_prepare_chords)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)
-signals.after_task_publish.connect(_record_retry)
+signals.after_task_publish.connect(_record_publish)

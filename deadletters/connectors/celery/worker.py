@@ -17,7 +17,7 @@ from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
 from celery import Task, states
 from celery.concurrency import get_implementation, thread
 from celery.concurrency.base import BasePool
-from celery.exceptions import NotRegistered, Reject, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import NotRegistered, Reject, Terminated, TimeLimitExceeded, WorkerLostError
 from celery.utils.imports import symbol_by_name
 from celery.worker import WorkController, state
 from celery.worker.consumer import Consumer
@@ -92,7 +92,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     running: ClassVar[set["CapturingRequest"]] = set()
     outcome: Outcome | None = None
     on_kill: Callable[[], None] | None = None
-    """Ends a task whose greenlet Celery is killing. eventlet's pool does that before Celery sends its event."""
+    """Ends the task if its process or greenlet dies after Celery has terminated or cancelled it."""
     is_interrupted = False
     is_recorded = False
 
@@ -107,7 +107,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.delivery_info.update(routing)
 
     def create_attempt(self) -> Attempt:
-        return Attempt(self.type, str(self.id), self.recovery)
+        retries = self.request_dict.get("retries")
+        return Attempt(self.type, str(self.id), self.recovery, retries if isinstance(retries, int) else 0)
 
     def get_spool_directory(self) -> str:
         return str(self.consumer.connector.spool.directory)
@@ -142,7 +143,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return super().terminate(*args, **kwargs)
 
     def cancel(self, *args: Any, **kwargs: Any) -> Any:
-        self.on_kill = self.interrupt
+        self.on_kill = self.interrupt  # The result may be on its way, so the task has not ended yet.
         return super().cancel(*args, **kwargs)
 
     def on_failure(self, exc_info: ExceptionInfo, *args: Any, **kwargs: Any) -> Any:
@@ -150,6 +151,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if isinstance(error, ExceptionWithTraceback):
             error = error.exc
         outcome = take_outcome(error, self.get_spool_directory(), str(self.id), self.worker_pid) or self.outcome
+        if self.on_kill and isinstance(error, Terminated | SystemExit | WorkerLostError):
+            self.on_kill()
         with self.handling_failure(outcome or _describe_error(error, exc_info.traceback)):
             return super().on_failure(exc_info, *args, **kwargs)
 
@@ -183,16 +186,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
         super().reject(requeue=requeue)
 
     def send_event(self, type: str, **fields: Any) -> None:  # noqa: A002 - Celery's name
-        if type == "task-succeeded":
-            self.end(Outcome(states.SUCCESS))
-        elif type == "task-retried":
+        if type == "task-retried":
             self.end(Outcome(states.RETRY))
-        elif type == "task-cancelled":
-            self.interrupt()
         elif type == "task-revoked" and fields.get("expired") and self.request_dict.get("retries"):
             self.end(Outcome(states.FAILURE, Failure(message="The task failed, and its retry expired.")))
             state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
-        elif type == "task-revoked":
+        elif type == "task-revoked" and (self.on_kill or not fields.get("terminated")):
+            # Celery also reports this if the process dies after an earlier task was terminated in it.
             self.end(Outcome(states.REVOKED))
         super().send_event(type, **fields)
 
@@ -223,7 +223,6 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 outcome = Outcome(states.FAILURE, failure, FailureReason.UNKNOWN, (UNKNOWN_OUTCOME_WARNING,))
             if outcome.failure:
                 warnings = [*outcome.warnings, *self.find_warnings(), *([STILL_QUEUED_WARNING] if is_queued else [])]
-                retries = self.request_dict.get("retries")
                 connector.capture(
                     self.message,
                     outcome.failure,
@@ -234,7 +233,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     queues=self.consumer.get_queues(),
                     time_limits=self.find_sender_limits(outcome),
                     worker=self.hostname,
-                    attempts=retries + 1 if isinstance(retries, int) else 1,
+                    attempts=self.create_attempt().retries + 1,
                     warnings=warnings,
                     is_acknowledged=self.acknowledged,
                     is_rejected=is_rejected and not self.acknowledged,
@@ -280,7 +279,9 @@ def _has_chord(link: Any) -> bool:
 def _describe_error(error: BaseException, trace: str = "") -> Outcome:
     """Describe a failure that only the main process has seen."""
     outcome = Outcome.from_error(error)
-    if isinstance(error, TimeLimitExceeded | WorkerLostError):  # The traceback would show the pool's supervisor.
+    if isinstance(
+        error, Terminated | TimeLimitExceeded | WorkerLostError
+    ):  # The traceback would show the pool's supervisor.
         return replace(outcome, failure=Failure(message=format_summary(error)), warnings=(UNKNOWN_OUTCOME_WARNING,))
     return replace(outcome, failure=replace(outcome.failure, trace=trace)) if trace and outcome.failure else outcome
 

@@ -79,7 +79,9 @@ class History:
             return None
         starts = self.select(round_number, "started")
         last_attempt = max((start["attempt"] for start in starts), default=None)
-        events = self.select(round_number, "started", "finished", "raised", "task_failure", "task_internal_error")
+        events = self.select(
+            round_number, "started", "finished", "raised", "killed", "task_failure", "task_internal_error"
+        )
         ending, was_reported = None, False
         for record in (record for record in events if record["attempt"] == last_attempt):
             if record["event"].startswith("task_"):

@@ -87,6 +87,35 @@ def test_warm_shutdown_records_the_true_outcome_of_running_tasks(deploy, setup):
     assert "CardDeclined" in letter.error_text
 
 
+def test_soft_shutdown_keeps_the_outcome_of_the_tasks_that_end_in_time(deploy):
+    project = Project(deploy, Setup("prefork"), CELERY_WORKER_SOFT_SHUTDOWN_TIMEOUT=5)
+    succeeding, failing = project.send("wait_for_release"), project.send("wait_for_release", kwargs={"fails": True})
+    endless = project.send("hang")
+    for task_id in (succeeding, failing, endless):
+        project.wait_for("acknowledged", task_id)
+
+    project.deployment.signal_worker(signal.SIGQUIT)
+    eventually(lambda: "Soft Shutdown" in project.deployment.read_log("worker"), "the shutdown begins")
+    project.release()
+    project.deployment.stop_worker(None)
+
+    errors = {str(letter.source_id): letter.error_text for letter in DeadLetter.objects.all()}
+    assert errors.keys() == {failing, endless}
+    assert ("CardDeclined" in errors[failing], "cancelled" in errors[endless]) == (True, True)
+
+
+def test_a_crash_is_not_taken_for_an_earlier_revocation_or_an_earlier_success(deploy):
+    project = Project(deploy, Setup("prefork", backend="redis"))
+    for _ in range(2):  # Two of the three processes are busy, so the other tasks share one.
+        project.wait_for("started", project.send("wait_for_release"))
+    project.wait_for("task_postrun", project.send("terminate", args=["SIGUSR1"]))
+
+    crashes = [project.send("crash"), project.send("retry_quietly_then_crash")]
+
+    assert all(project.wait_for_letter(task_id).origin["warnings"] for task_id in crashes)
+    assert DeadLetter.objects.count() == 2
+
+
 @pytest.mark.parametrize("cancels", [False, True])
 def test_tasks_that_run_while_the_worker_loses_its_broker_keep_their_outcome(deploy, cancels):  # 7185
     changes = {"CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS": cancels}
@@ -256,11 +285,12 @@ def test_a_broadcast_on_redis_is_recovered_with_a_warning(deploy):  # 5764
 def test_failures_that_resemble_a_retry_a_time_limit_or_our_own_tasks_are_captured(deploy):  # 4827
     project = Project(deploy, Setup("gevent"))
     errors = {"crawl": "Retry", "reuse_id": "CardDeclined", "own_timeout": "0.1 s", "queues.sync_agents": "Declined"}
+    errors["send_with_retries"] = "Declined"
 
     letters = {name: project.wait_for_letter(project.send(name)) for name in errors}
 
     assert all(error in letters[name].error_text.splitlines()[0] for name, error in errors.items())
-    assert [bool(letter.origin.get("warnings")) for letter in letters.values()] == [True, True, False, False]
+    assert [bool(letter.origin.get("warnings")) for letter in letters.values()] == [True, True, False, False, False]
 
 
 @pytest.mark.parametrize("pool", ["gevent", "eventlet"])

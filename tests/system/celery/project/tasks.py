@@ -219,6 +219,7 @@ def crash():
 task(hang, name="soft_limit", soft_time_limit=1)
 task(hang, name="hard_limit", time_limit=2)
 task(hang, name="hard_limit_late", time_limit=2, acks_late=True)
+task(hang)
 task(crash)
 task(crash, name="crash_with_limits", time_limit=600, soft_time_limit=500)
 task(crash, name="crash_late", acks_late=True)
@@ -231,8 +232,8 @@ def crash_once(self):
 
 
 @task(bind=True)
-def terminate(self):
-    app.control.revoke(self.request.id, terminate=True)
+def terminate(self, signal_name="SIGTERM"):
+    app.control.revoke(self.request.id, terminate=True, signal=signal_name)
     hang_until_fixed()
 
 
@@ -291,6 +292,20 @@ def reuse_id(self, is_first=True):
     if is_first and not is_fixed():
         self.apply_async(kwargs={"is_first": False}, task_id=self.request.id)
         raise CardDeclined("After sending the next page")
+
+
+@task(bind=True)
+def send_with_retries(self):
+    if not self.request.retries:
+        self.apply_async(retries=3)
+        raise CardDeclined("After sending another task")
+
+
+@task(bind=True)
+def retry_quietly_then_crash(self):
+    if self.request.retries:
+        die()
+    self.retry(countdown=0, throw=False)
 
 
 @task(time_limit=600)
