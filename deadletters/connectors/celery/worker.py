@@ -279,9 +279,8 @@ def _has_chord(link: Any) -> bool:
 def _describe_error(error: BaseException, trace: str = "") -> Outcome:
     """Describe a failure that only the main process has seen."""
     outcome = Outcome.from_error(error)
-    if isinstance(
-        error, Terminated | TimeLimitExceeded | WorkerLostError
-    ):  # The traceback would show the pool's supervisor.
+    if isinstance(error, Terminated | TimeLimitExceeded | WorkerLostError):
+        # The traceback would show the pool's supervisor.
         return replace(outcome, failure=Failure(message=format_summary(error)), warnings=(UNKNOWN_OUTCOME_WARNING,))
     return replace(outcome, failure=replace(outcome.failure, trace=trace)) if trace and outcome.failure else outcome
 

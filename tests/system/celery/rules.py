@@ -79,12 +79,11 @@ class History:
             return None
         starts = self.select(round_number, "started")
         last_attempt = max((start["attempt"] for start in starts), default=None)
-        events = self.select(
-            round_number, "started", "finished", "raised", "killed", "task_failure", "task_internal_error"
-        )
+        reports = ("killed", "task_failure", "task_internal_error")
+        events = self.select(round_number, "started", "finished", "raised", *reports)
         ending, was_reported = None, False
         for record in (record for record in events if record["attempt"] == last_attempt):
-            if record["event"].startswith("task_"):
+            if record["event"] in reports:
                 was_reported = True
             else:
                 ending, was_reported = record, False

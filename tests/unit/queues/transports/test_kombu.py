@@ -5,7 +5,8 @@ from uuid import uuid4
 
 import pytest
 from amqp.exceptions import AccessRefused, MessageNacked, PreconditionFailed
-from kombu import Connection, Exchange, Producer, Queue
+from kombu import Connection, Exchange, Queue
+from kombu.transport.virtual import Channel
 from redis.exceptions import OutOfMemoryError, ReadOnlyError, ResponseError
 
 from queues.core.exceptions import DestinationMissing, NotReady, PublishUnconfirmed, Unpublishable
@@ -114,7 +115,7 @@ def test_message_over_amqp_limit_is_unpublishable(headers, destination):
 def test_send_error_is_classified_without_resending(queue, error, expected):
     KombuTransport(url=URL).publish(build_outgoing(queue.name))
 
-    with mock.patch.object(Producer, "publish", side_effect=error) as send, pytest.raises(expected):
+    with mock.patch.object(Channel, "basic_publish", side_effect=error) as send, pytest.raises(expected):
         KombuTransport(url=URL).publish(build_outgoing(queue.name))
     assert send.call_count == 1
 
