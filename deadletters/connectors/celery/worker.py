@@ -91,7 +91,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     consumer: "CapturingConsumer"
     running: ClassVar[set["CapturingRequest"]] = set()
     outcome: Outcome | None = None
-    on_kill: Callable[[], None] | None = None
+    end_if_killed: Callable[[], None] | None = None
     """Ends the task if its process or greenlet dies after Celery has terminated or cancelled it."""
     is_interrupted = False
     is_recorded = False
@@ -132,18 +132,18 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if time_limit and type(error).__module__ == "gevent.timeout":  # The pool calls `on_timeout` for any of these.
             if getattr(error, "seconds", None) != time_limit:
                 self.end(outcome)
-        elif self.on_kill and type(error).__name__ == "GreenletExit":
-            self.on_kill()
+        elif self.end_if_killed and type(error).__name__ == "GreenletExit":
+            self.end_if_killed()
         else:
             self.end(outcome)
             self.record(is_queued=not self.acknowledged)
 
     def terminate(self, *args: Any, **kwargs: Any) -> Any:
-        self.on_kill = partial(self.end, Outcome(states.REVOKED))
+        self.end_if_killed = partial(self.end, Outcome(states.REVOKED))
         return super().terminate(*args, **kwargs)
 
     def cancel(self, *args: Any, **kwargs: Any) -> Any:
-        self.on_kill = self.interrupt  # The result may be on its way, so the task has not ended yet.
+        self.end_if_killed = self.interrupt  # The result may be on its way, so the task has not ended yet.
         return super().cancel(*args, **kwargs)
 
     def on_failure(self, exc_info: ExceptionInfo, *args: Any, **kwargs: Any) -> Any:
@@ -151,8 +151,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if isinstance(error, ExceptionWithTraceback):
             error = error.exc
         outcome = take_outcome(error, self.get_spool_directory(), str(self.id), self.worker_pid) or self.outcome
-        if self.on_kill and isinstance(error, Terminated | SystemExit | WorkerLostError):
-            self.on_kill()
+        if self.end_if_killed and isinstance(error, Terminated | SystemExit | WorkerLostError):
+            self.end_if_killed()
         with self.handling_failure(outcome or _describe_error(error, exc_info.traceback)):
             return super().on_failure(exc_info, *args, **kwargs)
 
@@ -191,7 +191,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         elif type == "task-revoked" and fields.get("expired") and self.request_dict.get("retries"):
             self.end(Outcome(states.FAILURE, Failure(message="The task failed, and its retry expired.")))
             state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
-        elif type == "task-revoked" and (self.on_kill or not fields.get("terminated")):
+        elif type == "task-revoked" and (self.end_if_killed or not fields.get("terminated")):
             # Celery also reports this if the process dies after an earlier task was terminated in it.
             self.end(Outcome(states.REVOKED))
         super().send_event(type, **fields)
@@ -264,8 +264,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         limits = []
         for name, limit in zip(("time_limit", "soft_time_limit"), self.time_limits, strict=False):
             task_limit = getattr(self.task, name)
-            was_raised_meanwhile = name == outcome.exceeded_limit and limit and task_limit and limit < task_limit
-            limits.append(None if limit == task_limit or was_raised_meanwhile else limit)
+            is_outdated = name == outcome.exceeded_limit and limit and task_limit and limit < task_limit
+            limits.append(None if limit == task_limit or is_outdated else limit)
         return limits
 
 
