@@ -3,6 +3,8 @@ import django.db.models.deletion
 from django.contrib.postgres.fields import ArrayField
 from django.db import migrations, models
 
+from queues.sql import RunPostgreSQL
+
 # Recoveries without an outcome get a token: a queued message needs one, and a sent message gives its letter a warning.
 ISSUE_TOKENS = """
 INSERT INTO deadletters_recovery_tokens (
@@ -68,5 +70,5 @@ class Migration(migrations.Migration):
             field=ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField()))),
         ),
         migrations.AddField(model_name="recoveryrun", name="warned_count", field=models.IntegerField(db_default=0)),
-        migrations.RunSQL([ISSUE_TOKENS, OUTDATE_PREVIEWS], migrations.RunSQL.noop),
+        RunPostgreSQL([ISSUE_TOKENS, OUTDATE_PREVIEWS], migrations.RunSQL.noop),
     ]

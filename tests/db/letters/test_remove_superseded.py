@@ -4,6 +4,7 @@ import re
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.db import transaction
 
 from deadletters.models import DeadLetter, RecoveryStatus
 from tests.support.factories import create_letter
@@ -21,7 +22,11 @@ def test_superseded_letters_stop_the_migration_until_its_advice_is_followed(verb
 
         with pytest.raises(CommandError, match="superseded_by") as error:
             call_command("migrate", verbosity=0)
-        sql(re.search(rf"{verb} [^;]+", str(error.value))[0])
+        with transaction.atomic():
+            # A real database of that age also has the old purge function, which does not use this table.
+            sql("CREATE TABLE deadletters_recovery_tokens (dead_letter_id uuid)")
+            sql(re.search(rf"{verb} [^;]+", str(error.value))[0])
+            sql("DROP TABLE deadletters_recovery_tokens")
     finally:
         call_command("migrate", verbosity=0)
 
