@@ -60,7 +60,7 @@ lint: $(INSTALLED)
 	find templates -name '*.html' -exec .venv/bin/djade --check --target-version 5.2 {} +
 	$(PY) -c 'from importlinter.cli import lint_imports_command; lint_imports_command()' --no-cache
 	DEADLETTERS_DEMO=on $(SERVICES) $(PY) -m mypy
-	DEADLETTERS_HTTPS=on $(SERVICES) $(PY) manage.py check --deploy --fail-level WARNING
+	DEADLETTERS_HTTPS=on DEADLETTERS_CAPTURE_CELERY=off $(SERVICES) $(PY) manage.py check --deploy --fail-level WARNING
 	$(SERVICES) $(PY) manage.py makemigrations --check --dry-run
 	$(PY) -m mkdocs build --strict
 

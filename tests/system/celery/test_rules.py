@@ -62,11 +62,18 @@ def test_representative_cases(deploy, setup):
     check_cases(deploy, setup, get_representative_cases(setup), has_control=False)
 
 
+def wait_until_running(deployment):
+    """Run a first task. Celery ignores an error in one that arrives from RabbitMQ just as the worker starts."""
+    deployment.wait_until_ready()
+    deployment.call("send", ["ignore"])
+    eventually(lambda: any(record["event"] == "acknowledged" for record in deployment.ledger.read()), "a task ends")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", SOLO_OUTAGES, ids=str)
 def test_failure_that_stops_a_solo_worker_has_a_truthful_letter(deploy, setup):
     deployment = deploy(setup)
-    deployment.wait_until_ready()
+    wait_until_running(deployment)
     with ExitStack() as outage:
         with deployment.pause_tasks():
             deployment.call("send", ["fail"])
@@ -90,7 +97,7 @@ def test_failure_that_stops_a_solo_worker_has_a_truthful_letter(deploy, setup):
 @pytest.mark.slow
 def test_task_is_not_blamed_for_the_error_that_is_stopping_its_solo_worker(deploy):
     deployment = deploy(Setup("solo", "classic", "oldest", "redis"))
-    deployment.wait_until_ready()
+    wait_until_running(deployment)
     with deployment.pause_tasks():
         deployment.call("send", ["broken_errback", "succeed", "fail"])
     deployment.stop_worker(signal_number=None)  # It runs the tasks that it has prefetched while it exits.
