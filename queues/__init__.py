@@ -7,9 +7,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from deadletters.common.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
     from queues.core.encoding import PayloadEncoder
     from queues.core.exceptions import InvalidMessage, VersionConflict
-    from queues.core.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
     from queues.core.hooks import DeadLetter
     from queues.core.messages import Message, NewMessage
     from queues.core.outcomes import Delay, Terminal
@@ -22,22 +22,22 @@ _MODULE_BY_NAME = {
     "Appended": "queues.perspectives",
     "DeadLetter": "queues.core.hooks",
     "Delay": "queues.core.outcomes",
-    "Failure": "queues.core.failures.failure",
+    "Failure": "deadletters.common.failures.failure",
     "InvalidMessage": "queues.core.exceptions",
     "Message": "queues.core.messages",
     "NewMessage": "queues.core.messages",
     "PayloadEncoder": "queues.core.encoding",
     "Receipt": "queues.inbox",
-    "Subject": "queues.core.failures.failure",
+    "Subject": "deadletters.common.failures.failure",
     "Terminal": "queues.core.outcomes",
     "VersionConflict": "queues.core.exceptions",
     "append_event": "queues.perspectives",
     "apublish": "queues.outbox",
     "asend": "queues.inbox",
-    "attribute": "queues.core.failures.failure",
-    "attributed": "queues.core.failures.failure",
-    "attribution": "queues.core.failures.failure",
-    "detail": "queues.core.failures.failure",
+    "attribute": "deadletters.common.failures.failure",
+    "attributed": "deadletters.common.failures.failure",
+    "attribution": "deadletters.common.failures.failure",
+    "detail": "deadletters.common.failures.failure",
     "handles": "queues.core.registry",
     "on_dead_letter": "queues.core.registry",
     "projects": "queues.core.registry",

@@ -10,10 +10,10 @@ from datetime import timedelta
 
 import structlog
 
+from deadletters.common.text import excerpt
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.redaction import mask_text
-from queues.core.text import excerpt
 from queues.store.circuits import DestinationStatus, update_circuits
 
 log = structlog.get_logger(__name__)

@@ -18,9 +18,9 @@ from django.core.signals import setting_changed
 from django.dispatch import receiver
 from django.utils.module_loading import import_string
 
+from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import DeadLetterStore
 from queues.core.exceptions import InvalidSetting
-from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
 from queues.core.redaction import mask, normalize_key

@@ -7,10 +7,11 @@ from uuid import UUID
 
 from asgiref.sync import sync_to_async
 
+from deadletters.common.text import is_storable_text
 from queues import circuits, wakeups
 from queues.conf import conf
 from queues.core.exceptions import DestinationTimeout, InvalidMessage, NoRoute, NotReady, PublishUnconfirmed
-from queues.core.messages import MAX_NAME_LENGTH, NewMessage, is_storable_text
+from queues.core.messages import MAX_NAME_LENGTH, NewMessage
 from queues.core.sources import OUTBOX
 from queues.inbox import Receipt, SendOptions, build_row
 from queues.store import messages

@@ -17,18 +17,18 @@ from django.db import DataError, IntegrityError, InterfaceError, OperationalErro
 from psycopg.errors import ReadOnlySqlTransaction
 from uuid_utils.compat import uuid7
 
+from deadletters.common.failures.failure import Failure
+from deadletters.common.text import excerpt
 from queues import heartbeat, hooks, wakeups
 from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
+from queues.core.classifiers import is_unavailable
 from queues.core.dead_letters import RejectedMessage
 from queues.core.exceptions import InvalidMessage
-from queues.core.failures.classifiers import is_unavailable
-from queues.core.failures.failure import Failure
 from queues.core.messages import MAX_NAME_LENGTH, stream_uuid
 from queues.core.payloads import build_placeholder
 from queues.core.redaction import mask_text
 from queues.core.sources import INBOX
-from queues.core.text import excerpt
 from queues.inbox import build_row
 from queues.store import messages
 from queues.transports.consumers import BATCH_GAP_SECONDS, open_consumer

@@ -7,10 +7,10 @@ from uuid import UUID
 
 from uuid_utils.compat import uuid7
 
+from deadletters.common.failures.failure import Failure
 from queues.conf import conf, get_json_encoder
 from queues.core.calling import call
 from queues.core.exceptions import QueuesError
-from queues.core.failures.failure import Failure
 from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
 from queues.core.messages import Message, MessageMeta, stream_uuid
 from queues.core.outcomes import Cause, FailureReason

@@ -7,12 +7,12 @@ from django.contrib import admin
 from django.template.loader import render_to_string
 from django.urls import NoReverseMatch, reverse
 
+from deadletters.common.text import truncate
 from deadletters.core.labels import get_label
 from deadletters.filters import reason_name
 from deadletters.models import DeadLetter, FailureGroup
 from queues.admin.base import EMPTY, table
 from queues.core.redaction import mask_text
-from queues.core.text import truncate
 
 MAX_RELATED_ROWS = 100
 MAX_NOTE_LENGTH = 500

@@ -11,11 +11,11 @@ from django.utils import translation
 from deadletters.alerts import channels
 from deadletters.alerts.channels import AlertNotSent, Notification
 from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, Finding
+from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.core.redaction import mask_text
-from queues.core.text import excerpt
 from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)

@@ -15,12 +15,12 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
+from deadletters.common.text import truncate
 from deadletters.core.labels import get_label, get_title
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from deadletters.parsing.masked_json import dump_json
 from queues.core.redaction import MASK, is_secret, mask
 from queues.core.sources import SHORT_NAMES
-from queues.core.text import truncate
 
 MAX_VALUE_LENGTH = 300
 

@@ -13,10 +13,10 @@ from django.core.exceptions import PermissionDenied
 from django.db.models.functions import Left, Now
 from django.http import HttpRequest
 
+from deadletters.common.text import make_storable
 from deadletters.models import OperatorAction
 from deadletters.models.activity import NAME_PREFIX
 from queues.core.redaction import mask_and_truncate, mask_text
-from queues.core.text import make_storable
 
 DENIED = "denied"
 DENIAL_WINDOW = timedelta(hours=1)

@@ -6,9 +6,9 @@ from datetime import datetime
 from typing import Any, ClassVar
 from uuid import UUID
 
-from queues.core.failures.failure import Failure
+from deadletters.common.failures.failure import Failure
+from deadletters.common.tokens import TOKEN_HEADER
 from queues.core.outcomes import FailureReason
-from queues.core.tokens import TOKEN_HEADER
 
 __all__ = ["TOKEN_HEADER", "Batch", "Connector", "ConnectorError", "ImportedMessage", "Receipt", "Redelivery"]
 

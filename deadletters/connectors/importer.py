@@ -14,13 +14,13 @@ from django.db import Error, transaction
 from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
 
+from deadletters.common.text import escape_controls
 from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
 from deadletters.connectors.receipts import find_tokens, store_receipts
 from deadletters.connectors.salvage import store_or_salvage
 from deadletters.connectors.storage import ImportOutcome, lock_imports, record_successes
 from deadletters.models import ConnectorState, DeadLetter
 from queues.core.redaction import mask_and_truncate
-from queues.core.text import escape_controls
 from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)

@@ -7,14 +7,14 @@ from dataclasses import replace
 from datetime import datetime
 from typing import IO, Any
 
+from deadletters.common.failures.failure import Failure
+from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason
 from queues.core.payloads import parse_members, read_metadata
-from queues.core.text import excerpt
 
 BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024

@@ -30,6 +30,7 @@ from amqp.exceptions import (
     ResourceLocked,
 )
 
+from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
 from deadletters.connectors import rabbitmq_wire as wire
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.broker_tasks import get_task_id, identify_task
@@ -51,7 +52,7 @@ from deadletters.connectors.rabbitmq_headers import (
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
-from queues.transports.kombu import MAX_NAME_BYTES, create_connection, disconnect, open_channel
+from queues.transports.kombu import create_connection
 
 BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024

@@ -9,13 +9,13 @@ from uuid import UUID
 import structlog
 from django.db import transaction
 
+from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Connector, Receipt
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
-from queues.core.tokens import parse_token
 from queues.store.arrays import uuid_array
 
 log = structlog.get_logger(__name__)

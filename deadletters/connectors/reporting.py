@@ -9,6 +9,7 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
+from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import ImportedMessage
 from deadletters.connectors.receipts import confirm_recovery, find_tokens
 from deadletters.connectors.registry import get_connectors
@@ -17,7 +18,6 @@ from deadletters.connectors.webhook import WebhookConnector
 from deadletters.core import permissions
 from deadletters.core.exceptions import field_error
 from deadletters.models import DeadLetter
-from queues.core.tokens import parse_token
 
 
 @transaction.atomic

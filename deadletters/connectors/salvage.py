@@ -7,13 +7,13 @@ from dataclasses import fields
 import structlog
 from django.db import DataError, Error
 
-from deadletters.connectors import typed_json
+from deadletters.common import typed_json
+from deadletters.common.failures.failure import Failure
+from deadletters.common.tokens import TOKEN_PATTERN
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.storage import StoredMessage, store_messages
-from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate
-from queues.core.tokens import TOKEN_PATTERN
 
 log = structlog.get_logger(__name__)
 

@@ -17,7 +17,11 @@ from django.db.models import F, Q
 from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
 
-from deadletters.connectors import typed_json
+from deadletters.common import typed_json
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
+from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
+from deadletters.common.text import excerpt, excerpt_ends
+from deadletters.common.tokens import TOKEN_HEADER, TOKEN_PATTERN, parse_token
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.broker_tasks import decompress, identify_task
 from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER
@@ -32,14 +36,10 @@ from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fi
 from queues import hooks
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
-from queues.core.failures.failure import DEFAULT_LIMITS, Failure, Subject
-from queues.core.failures.json_safe import SizeLimit, to_json_safe
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
 from queues.core.outcomes import Cause
 from queues.core.payloads import build_placeholder, encode_bytes
 from queues.core.redaction import MASK
-from queues.core.text import excerpt, excerpt_ends
-from queues.core.tokens import TOKEN_HEADER, TOKEN_PATTERN, parse_token
 from queues.store.arrays import uuid_array
 
 _NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")

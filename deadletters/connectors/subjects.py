@@ -10,12 +10,12 @@ from typing import Any
 import jmespath
 from jmespath.exceptions import JMESPathError
 
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
+from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from queues.core.payloads import decode_payload
-from queues.core.text import excerpt
 
 
 def has_subject_rules() -> bool:

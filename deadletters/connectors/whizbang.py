@@ -11,10 +11,10 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import dict_row
 from psycopg.sql import Identifier
 
+from deadletters.common.failures.failure import Failure
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
-from queues.core.failures.failure import Failure
 from queues.core.outcomes import Terminal
 
 BATCH_SIZE = 200

@@ -4,9 +4,9 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop, ngettext
 
+from deadletters.common.text import escape_controls
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryOutcome, RunKind, RunState
 from queues.core.redaction import mask_and_truncate, mask_text
-from queues.core.text import escape_controls
 
 _CHOICE_LABELS = {
     choice.value: choice.label

@@ -12,6 +12,7 @@ from django.db import connection
 from django.db.models.fields.json import KT
 from uuid_utils.compat import uuid7
 
+from deadletters.common.tokens import format_token
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.subjects import add_subjects, has_subject_rules
 from deadletters.connectors.transport import load_letters
@@ -27,7 +28,6 @@ from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import read_metadata
 from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
-from queues.core.tokens import format_token
 from queues.store.arrays import uuid_array
 from queues.store.bodies import load_bodies
 

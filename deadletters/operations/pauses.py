@@ -10,11 +10,11 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import authorize
+from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
 from queues import wakeups
 from queues.core.sources import SOURCES
-from queues.core.text import make_storable
 from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
 from queues.store import controls
 

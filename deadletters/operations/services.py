@@ -9,6 +9,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
+from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import reason_required
 from deadletters.letters.store import Store, move_manually
@@ -16,7 +17,6 @@ from deadletters.operations.queries.messages import MODELS, get_handler
 from queues import hooks, wakeups
 from queues.core.registry import AfterDeath
 from queues.core.sources import Queue
-from queues.core.text import make_storable
 from queues.models import Source, Stream
 from queues.store import controls
 from queues.store.controls import RunNowResult, StopResult

@@ -14,10 +14,10 @@ from hashlib import sha256
 
 from django.utils.text import capfirst
 
+from deadletters.common.text import escape_controls
 from deadletters.parsing.normalize import normalize_message
 from deadletters.parsing.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from queues.core.outcomes import FailureReason
-from queues.core.text import escape_controls
 
 SQL_VERSION = 1
 CAUSE_VERSION = 2

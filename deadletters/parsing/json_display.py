@@ -5,11 +5,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from deadletters.common.text import escape_controls, truncate
 from deadletters.parsing.masked_json import RawJSON, dump_json, mask_json_prefix
 from deadletters.parsing.pointers import MAX_POINTER, join_pointer
 from queues.core.payloads import measure_depth
 from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_and_truncate, mask_key, mask_text
-from queues.core.text import escape_controls, truncate
 
 # Larger documents are not parsed. Only their first PREVIEW_LENGTH characters are shown.
 MAX_PARSED_LENGTH = 256 * 1024

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from deadletters.common.text import truncate
 from queues.core.payloads import PLACEHOLDER_KEY, measure_depth
 from queues.core.redaction import MASK, is_secret, mask, mask_text
-from queues.core.text import truncate
 
 MAX_DEPTH = 150
 """The deepest nesting that is parsed. This exceeds the default limit for payloads."""

@@ -15,12 +15,12 @@ from django.utils.translation import gettext as _
 from jsonpatch import JsonPatch, JsonPatchException, JsonPatchTestFailed
 from jsonpointer import JsonPointer, JsonPointerException, resolve_pointer
 
+from deadletters.common.text import make_storable
 from deadletters.models.reasons import ItemReason
 from deadletters.parsing import editable_json
 from deadletters.parsing.editable_json import DiffLine, JSONObject
 from deadletters.parsing.masked_json import RawJSON, dump_json
 from queues.core.redaction import MASK, mask_text
-from queues.core.text import make_storable
 
 MAX_PATCH_LENGTH = 20_000
 MAX_OPERATIONS = 50

@@ -18,6 +18,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
+from deadletters.common.text import make_storable
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.filters.selection import Letters, Matching, Scope
@@ -30,7 +31,6 @@ from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
 from queues.core.redaction import mask_text
-from queues.core.text import make_storable
 
 CONFIRM_ABOVE = 100
 """Starting a larger run requires the user to confirm the number of letters."""

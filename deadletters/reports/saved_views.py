@@ -16,12 +16,12 @@ from django.utils import translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
+from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter
 from deadletters.models import SavedView
 from queues.core.redaction import mask_text
-from queues.core.text import make_storable
 
 PAGE = "letters"
 MAX_VIEWS = 50

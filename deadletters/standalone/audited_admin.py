@@ -17,8 +17,8 @@ from django_celery_beat import admin as beat_admin
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask, SolarSchedule
 
 from deadletters.audit import log
+from deadletters.common.text import truncate
 from queues.core.redaction import mask
-from queues.core.text import truncate
 
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]

@@ -18,6 +18,7 @@ from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
+from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.core import dates
 from deadletters.core.labels import display_name, format_time_unit, get_label, get_title, group_title, letter_count
@@ -28,7 +29,6 @@ from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoverySta
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate, mask_subject, mask_text
-from queues.core.text import escape_controls
 from queues.models import Source
 
 register = template.Library()

@@ -4,10 +4,10 @@ from django import template
 
 from deadletters.audit import descriptions
 from deadletters.audit.queries import MAX_JSON_LENGTH, AuditEntry
+from deadletters.common.text import escape_controls
 from deadletters.models import OperatorAction
 from deadletters.parsing.masked_json import mask_json_prefix
 from queues.core.redaction import mask_text
-from queues.core.text import escape_controls
 
 register = template.Library()
 register.filter("action_label", descriptions.get_action_label)

@@ -7,13 +7,13 @@ from collections.abc import Mapping
 
 from django import template
 
+from deadletters.common.text import escape_controls
 from deadletters.core.labels import display_name, group_title
 from deadletters.filters import Chip, ListFilter, search
 from deadletters.groups.queries.filter_objects import FilterObject
 from deadletters.models import FailureGroup, RecoveryRun
 from deadletters.templatetags.deadletters import shorten
 from deadletters.templatetags.deadletters_runs import run_title
-from queues.core.text import escape_controls
 
 MAX_TITLE_LENGTH = 80
 

@@ -7,13 +7,13 @@ from typing import Any
 from django import template
 from django.utils.translation import gettext as _
 
+from deadletters.common.text import escape_controls, truncate
 from deadletters.core.labels import MAX_NAME, group_title
 from deadletters.filters.selection import get_scope_fingerprint
 from deadletters.models import FailureGroup, ItemState, RecoveryRun
 from deadletters.recovery import progress
 from deadletters.recovery.queries.runs import describe_scope
 from deadletters.templatetags.deadletters import masked, shorten
-from queues.core.text import escape_controls, truncate
 
 register = template.Library()
 register.filter(describe_scope)

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
-from queues.core.failures.failure import Failure
+from deadletters.common.failures.failure import Failure
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 

@@ -13,8 +13,8 @@ from uuid import UUID
 from django.utils.duration import duration_iso_string
 from django.utils.functional import Promise
 
+from deadletters.common.text import excerpt, safe_str
 from queues.core.exceptions import InvalidMessage
-from queues.core.text import excerpt, safe_str
 
 _SURROGATE_PAIR = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
 

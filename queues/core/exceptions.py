@@ -1,13 +1,10 @@
 """Exceptions raised by the queues."""
 
-from datetime import timedelta
-
-
-class QueuesError(Exception):
-    """Base class of the queues' exceptions. A subclass's docstring is its default message."""
-
-    def __str__(self) -> str:
-        return super().__str__() or (type(self).__doc__ or "").strip()
+from deadletters.common.exceptions import DestinationMissing as DestinationMissing
+from deadletters.common.exceptions import NotReady as NotReady
+from deadletters.common.exceptions import PublishUnconfirmed as PublishUnconfirmed
+from deadletters.common.exceptions import QueuesError as QueuesError
+from deadletters.common.exceptions import Unpublishable as Unpublishable
 
 
 class InvalidMessage(QueuesError):
@@ -49,36 +46,6 @@ class NoRoute(QueuesError):
                 f'no transport publishes to the destination "{destination}": the setting ROUTES has no match'
             )
         self.destination = destination
-
-
-class DestinationMissing(QueuesError):
-    """The queue does not exist on the broker."""
-
-    def __init__(self, queue: str) -> None:
-        super().__init__(
-            f'there is no queue "{queue}" on the broker; check the name, or create it with "queues receive --declare"'
-        )
-        self.queue = queue
-
-
-class Unpublishable(QueuesError):
-    """The message exceeds a limit of the broker's protocol."""
-
-
-class NotReady(QueuesError):
-    """The destination is unavailable and certainly does not have the message, so no attempt is counted.
-
-    Attributes:
-        wait: The delay that the destination requested, or zero.
-    """
-
-    def __init__(self, reason: str, *, wait: timedelta = timedelta(0)) -> None:
-        super().__init__(reason)
-        self.wait = wait
-
-
-class PublishUnconfirmed(QueuesError):
-    """The message was sent but not confirmed. The destination may have it, so the attempt is counted."""
 
 
 class ConsumerRejected(QueuesError):

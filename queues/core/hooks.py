@@ -6,11 +6,11 @@ from functools import cached_property
 from typing import Any
 from uuid import UUID
 
+from deadletters.common.failures.failure import Failure
+from deadletters.common.text import safe_str
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.failures.failure import Failure
 from queues.core.messages import MAX_NAME_LENGTH, Message, MessageMeta, as_uuid
 from queues.core.payloads import PayloadLimits, decode_payload, read_metadata
-from queues.core.text import safe_str
 
 PREFIX = "dead_letter:"
 MAX_HOOKED_TYPE_LENGTH = MAX_NAME_LENGTH - len(PREFIX)

@@ -7,14 +7,14 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple, TypeGuard
+from typing import Any, NamedTuple
 from uuid import UUID, uuid5
 
+from deadletters.common.text import excerpt, is_storable_text, safe_str
 from queues.core.encoding import PayloadEncoder
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
 from queues.core.outcomes import MAX_WAIT, NO_LIMIT
 from queues.core.payloads import EncodedPayload, PayloadLimits, encode_bytes, encode_payload, parse_members
-from queues.core.text import excerpt, safe_str
 
 STREAM_NAMESPACE = UUID("0f0ee6ee-7d5c-5c8a-9d2a-6a1b8e3a52d4")
 """The UUID namespace for hashing stream names, and the source and id of CloudEvents."""
@@ -143,17 +143,6 @@ def _check_limit(name: str, value: object, *, minimum: int) -> None:
         return
     if isinstance(value, bool) or not isinstance(value, int) or not (minimum <= value < 2**31 or value == NO_LIMIT):
         raise InvalidMessage(f"{name} must be an integer of at least {minimum}, or {NO_LIMIT} for no limit")
-
-
-def is_storable_text(value: object) -> TypeGuard[str]:
-    """Return True for a string without NUL characters or surrogates, which PostgreSQL cannot store."""
-    if not isinstance(value, str) or "\x00" in value:
-        return False
-    try:
-        value.encode("utf-8")
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 def stream_uuid(stream: str | UUID | None) -> UUID | None:

@@ -4,43 +4,20 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from enum import IntEnum, StrEnum
+from enum import StrEnum
 from itertools import product
 
+from deadletters.common.failures.chain import WrapperError, walk
+from deadletters.common.failures.reasons import FailureReason as FailureReason
+from deadletters.common.introspect import safe_isinstance
+from deadletters.common.text import safe_str
 from queues.core.exceptions import InvalidSetting
-from queues.core.failures.chain import WrapperError, walk
-from queues.core.introspect import safe_isinstance
-from queues.core.text import safe_str
 
 MAX_WAIT = timedelta(days=36_525)
 """The longest delay, 100 years. Longer ones are shortened so that the due time stays a valid timestamp."""
 
 NO_LIMIT = -1
 """In the `max_attempts` and `max_delays` columns, this means no limit. NULL means that the default applies."""
-
-
-class FailureReason(IntEnum):
-    """Why a message failed. The numbers are those of Whizbang, whose tables the `wh_*` tables mirror."""
-
-    NONE = 0
-    TRANSPORT_NOT_READY = 1
-    TRANSPORT_EXCEPTION = 2
-    SERIALIZATION_ERROR = 3
-    VALIDATION_ERROR = 4
-    MAX_ATTEMPTS_EXCEEDED = 5
-    LEASE_EXPIRED = 6
-    EVENT_STORAGE_FAILURE = 7
-    THROTTLED = 8
-    SECURITY_CONTEXT_ESTABLISHMENT_FAILURE = 10
-    EMPTY_STREAM_ID = 11
-    MESSAGE_BODY_TOO_LARGE = 12
-    BODY_CLAIM_PROVIDER_UNKNOWN = 13
-    BODY_CLAIM_INTEGRITY_FAILURE = 14
-    COMPOSITE_INNER_EVENT_LIMIT_EXCEEDED = 15
-    COMPOSITE_EXPANSION_FAILURE = 16
-    BROKER_DEAD_LETTER = 17
-    POISON_REDELIVERY_LOOP = 18
-    UNKNOWN = 99
 
 
 class Cause(StrEnum):

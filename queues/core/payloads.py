@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from typing import Any
 
+from deadletters.common.text import excerpt, make_storable
 from queues.core.encoding import PayloadEncoder, serialize
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
-from queues.core.text import excerpt, make_storable
 
 PLACEHOLDER_KEY = "$deadletters"
 """The key that identifies a jsonb value as a placeholder rather than the payload."""

@@ -14,8 +14,8 @@ from urllib.parse import unquote
 
 from django.conf import settings
 
-from queues.core.text import truncation_marker
-from queues.core.tokens import TOKEN_PATTERN
+from deadletters.common.text import truncation_marker
+from deadletters.common.tokens import TOKEN_PATTERN
 
 MASK = "••••••"
 

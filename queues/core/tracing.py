@@ -7,7 +7,7 @@ unless `opentelemetry-api` is installed and the project has set a tracer provide
 from collections.abc import Callable, Mapping
 from importlib.util import find_spec
 
-from queues.core.introspect import qualified_name
+from deadletters.common.introspect import qualified_name
 from queues.core.outcomes import Delay
 
 IS_INSTALLED = bool(find_spec("opentelemetry") and find_spec("opentelemetry.trace"))

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 from fnmatch import fnmatchcase
 
+from deadletters.common.failures.failure import Failure, attribution
 from queues.conf import classifiers, conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed, TimeLimitExceeded
-from queues.core.failures.failure import Failure, attribution
 from queues.core.outcomes import (
     Cause,
     FailureReason,

@@ -6,12 +6,12 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
+from deadletters.common.failures.failure import Failure
 from queues import heartbeat, hooks, outbox, perspectives
 from queues.conf import conf, dead_letter_store
 from queues.core import tracing
 from queues.core.calling import call
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.failures.failure import Failure
 from queues.core.messages import Message, MessageMeta
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import decode_payload, read_metadata

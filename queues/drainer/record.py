@@ -11,12 +11,12 @@ import psycopg
 import structlog
 from django.db import Error, connection, transaction
 
+from deadletters.common.failures.failure import Failure
 from queues import heartbeat, hooks
 from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
-from queues.core.failures.failure import Failure
 from queues.core.outcomes import Cause, OutcomeKind, attempts_used
 from queues.drainer.delivery import Result
 

@@ -3,8 +3,8 @@
 import json
 from collections.abc import Mapping
 
+from deadletters.common.tokens import TOKEN_HEADER
 from queues.conf import conf
-from queues.core.tokens import TOKEN_HEADER
 from queues.transports.base import OutgoingMessage
 
 CONTENT_TYPE = "application/json"

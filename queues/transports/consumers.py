@@ -13,10 +13,11 @@ from kombu.entity import Exchange, Queue
 from kombu.messaging import Consumer as KombuConsumer
 from redis.exceptions import AuthenticationError, NoPermissionError
 
+from deadletters.common.publisher import disconnect, is_declared, open_channel
 from queues.conf import conf
 from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady
 from queues.transports.incoming import IncomingMessage
-from queues.transports.kombu import create_connection, disconnect, is_declared, open_channel
+from queues.transports.kombu import create_connection
 
 HEARTBEAT_SECONDS = 30
 BATCH_GAP_SECONDS = 0.02

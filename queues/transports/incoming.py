@@ -7,8 +7,9 @@ from itertools import islice
 from typing import Any
 from uuid import UUID, uuid5
 
+from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
+from deadletters.common.text import excerpt, safe_str
 from queues.core.exceptions import InvalidMessage
-from queues.core.failures.json_safe import SizeLimit, to_json_safe
 from queues.core.messages import (
     MAX_HEADER_LENGTH,
     MAX_HEADERS,
@@ -21,7 +22,6 @@ from queues.core.messages import (
     validate,
 )
 from queues.core.payloads import PayloadLimits
-from queues.core.text import excerpt, safe_str
 
 ATTRIBUTE_PREFIXES = ("ce-", "cloudEvents:", "cloudEvents_", "ce_")
 """Header prefixes of the HTTP, AMQP and Kafka bindings of CloudEvents."""

@@ -4,6 +4,7 @@ from collections.abc import Generator
 from dataclasses import replace
 from typing import Any
 
+from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ImportedMessage, Redelivery
 from deadletters.connectors.importer import run_import
 from deadletters.connectors.registry import get_connector
@@ -13,7 +14,6 @@ from deadletters.filters.selection import Matching
 from deadletters.letters import services
 from deadletters.models import DeadLetter
 from deadletters.recovery.dispatcher import dispatch_runs
-from queues.core.failures.failure import Failure
 from queues.testing import drain
 from tests.support.runs import SINGLE_BATCH, start_run
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 from django.db import connection
 
+from deadletters.common.failures.failure import DEFAULT_LIMITS
 from queues import Subject, attribute, detail
-from queues.core.failures.failure import DEFAULT_LIMITS
 
 MAX_FAILURE_BYTES = 4 * (
     DEFAULT_LIMITS.message

@@ -2,8 +2,8 @@
 
 from typing import Any
 
+from deadletters.common.failures.failure import attribution
 from deadletters.parsing.fingerprints import Fingerprint, compute_fingerprint
-from queues.core.failures.failure import attribution
 
 HEADER = "Traceback (most recent call last):"
 DRAINER_FRAME = "/srv/v/lib/python3.11/site-packages/queues/drainer/execute.py:call"

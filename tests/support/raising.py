@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from queues.core.failures.failure import Subject
+from deadletters.common.failures.failure import Subject
 
 ORDER, QUEUE, TENANT = Subject("order", "42"), Subject("queue", "q"), Subject("tenant", "t")
 

@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from queues.core.failures.failure import Failure
+from deadletters.common.failures.failure import Failure
 
 
 def is_storable(text: str) -> bool:

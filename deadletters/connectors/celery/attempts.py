@@ -21,11 +21,11 @@ from celery import Task, signals, states
 from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 from kombu.exceptions import EncodeError, OperationalError
 
+from deadletters.common.failures.failure import Failure, attribution
+from deadletters.common.failures.tracebacks import format_summary
 from deadletters.connectors.base import TOKEN_HEADER
 from deadletters.connectors.celery.chords import avoid_second_count
 from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
-from queues.core.failures.failure import Failure, attribution
-from queues.core.failures.tracebacks import format_summary
 from queues.core.outcomes import FailureReason
 
 WORK_DONE_WARNING = (

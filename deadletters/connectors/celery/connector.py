@@ -17,7 +17,9 @@ from kombu.compression import compress
 from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange, Queue
 from kombu.message import Message
 
-from deadletters.connectors import typed_json
+from deadletters.common import typed_json
+from deadletters.common.failures.failure import Failure
+from deadletters.common.publisher import Publisher
 from deadletters.connectors.base import (
     TOKEN_HEADER,
     Batch,
@@ -41,9 +43,8 @@ from deadletters.connectors.celery.spool import Spool
 from deadletters.connectors.rabbitmq_headers import remove_failure_headers
 from queues.conf import conf
 from queues.core.exceptions import DestinationMissing, Unpublishable
-from queues.core.failures.failure import Failure
 from queues.core.outcomes import FailureReason, Terminal
-from queues.transports.kombu import Publisher, borrow_publisher
+from queues.transports.kombu import borrow_publisher
 
 UNKNOWN_QUEUE_WARNING = (
     "The task's queue is unknown. Recovery sends the task to every queue that its routing key matches, including "

@@ -24,12 +24,12 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.message import Message
 
+from deadletters.common.failures.failure import Failure, attribution
+from deadletters.common.failures.tracebacks import format_summary
 from deadletters.connectors.celery.attempts import Attempt, ObservedTrace, Outcome, Report, take_outcome
 from deadletters.connectors.celery.connector import CeleryConnector
 from deadletters.connectors.celery.messages import ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.connectors.celery.spool_importer import SpoolImporter
-from queues.core.failures.failure import Failure, attribution
-from queues.core.failures.tracebacks import format_summary
 from queues.core.outcomes import FailureReason
 
 log = structlog.get_logger(__name__)

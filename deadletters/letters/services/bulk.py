@@ -13,6 +13,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
+from deadletters.common.text import make_storable
 from deadletters.core.exceptions import field_error
 from deadletters.core.labels import get_label
 from deadletters.filters.selection import Letters, Matching
@@ -24,7 +25,6 @@ from deadletters.letters.services.notes import clean_note, find_duplicates
 from deadletters.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
 from deadletters.models import DeadLetter, Note
 from queues.core.redaction import mask_text
-from queues.core.text import make_storable
 
 MAX_LETTERS = 10_000
 BATCH_ROWS = 500

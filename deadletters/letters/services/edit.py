@@ -12,7 +12,8 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
-from deadletters.connectors import typed_json
+from deadletters.common import typed_json
+from deadletters.common.text import make_storable
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions
@@ -29,7 +30,6 @@ from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.payloads import EncodedPayload, encode_bytes
 from queues.core.redaction import mask_text
-from queues.core.text import make_storable
 from queues.models import Source
 
 MAX_VERSIONS = 100

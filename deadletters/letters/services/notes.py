@@ -12,10 +12,10 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
+from deadletters.common.text import make_storable
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries.listing import get_subject_key
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, Note
-from queues.core.text import make_storable
 
 MAX_NOTE = 4_000
 """Maximum length of a note, in characters."""

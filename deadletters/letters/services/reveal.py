@@ -9,6 +9,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import authorize
+from deadletters.common.text import escape_controls, make_storable, truncate
 from deadletters.core.exceptions import field_error
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
@@ -18,7 +19,6 @@ from deadletters.models import DeadLetter
 from deadletters.parsing.hexdump import hexdump
 from deadletters.parsing.pointers import MAX_POINTER, get_masked_value
 from queues.core.redaction import mask_text
-from queues.core.text import escape_controls, make_storable, truncate
 
 MAX_VALUE_LENGTH = 16_000
 MAX_PAYLOAD_BYTES = 16 * 1024 * 1024

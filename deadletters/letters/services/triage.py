@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize
+from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange, field_error
@@ -28,7 +29,6 @@ from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAc
 from deadletters.policies.decisions import apply_policies
 from queues import wakeups
 from queues.core.redaction import mask_text
-from queues.core.text import make_storable
 from queues.models import Source
 
 _ACTION_BY_DISPOSITION: Mapping[object, str] = {

@@ -12,8 +12,8 @@ from typing import Any
 from django.contrib.auth import get_user_model
 from django.core.management.base import CommandError, OutputWrapper
 
+from deadletters.common.text import escape_controls
 from deadletters.parsing.masked_json import dump_json
-from queues.core.text import escape_controls
 
 SUCCESS = 0
 FAILURE = 1

@@ -5,9 +5,9 @@ Each language has a module with a `parse` function, which returns an empty list 
 
 import re
 
+from deadletters.common.text import escape_controls
 from deadletters.parsing.stack_traces import dotnet, go, java, node, python, ruby
 from deadletters.parsing.stack_traces.base import ParsedException
-from queues.core.text import escape_controls
 
 __all__ = ["ParsedException", "clean_error_text", "find_headline", "has_stored_error", "parse_error_text"]
 

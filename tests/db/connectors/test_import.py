@@ -10,6 +10,7 @@ from django.db import connection
 from django.db.models.functions import Now
 from django.utils import timezone
 
+from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, ConnectorError, salvage
 from deadletters.connectors.importer import ImportRunning, get_cursor, run_import, store_batch
 from deadletters.connectors.storage import SUCCESS_WARNING, store_messages
@@ -27,7 +28,6 @@ from deadletters.models import (
 from deadletters.tasks import cleanup
 from queues import Subject, handles, on_dead_letter, send
 from queues.core.exceptions import InvalidSetting
-from queues.core.failures.failure import Failure
 from queues.hooks import subscribe
 from queues.testing import drain
 from tests.support import shell

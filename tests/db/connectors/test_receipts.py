@@ -12,6 +12,8 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 from kombu import Connection
 
+from deadletters.common.failures.failure import Failure
+from deadletters.common.tokens import format_token
 from deadletters.connectors import TOKEN_HEADER, Batch, Receipt
 from deadletters.connectors.importer import store_batch
 from deadletters.connectors.jsonlines import FileSource
@@ -25,9 +27,7 @@ from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import publish
 from queues.core.exceptions import PublishUnconfirmed
-from queues.core.failures.failure import Failure
 from queues.core.redaction import mask_text
-from queues.core.tokens import format_token
 from queues.models import Destination, OutboxMessage
 from queues.testing import drain
 from tests.support.connectors import WEBHOOK_CONFIG, MemoryConnector, build_message, recover_and_drain

@@ -10,6 +10,7 @@ from django.core.exceptions import ValidationError
 from django.db.models import F
 from kombu import Connection
 
+from deadletters.common.failures.failure import Failure
 from deadletters.connectors import TOKEN_HEADER
 from deadletters.connectors.importer import run_import
 from deadletters.connectors.receipts import confirm_recovery
@@ -23,7 +24,6 @@ from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
 from queues import Terminal, publish
 from queues.core.exceptions import NotReady
-from queues.core.failures.failure import Failure
 from queues.models import OutboxMessage, SourcePause
 from queues.testing import drain
 from tests.support.connectors import configure_memory_connector, recover_and_drain

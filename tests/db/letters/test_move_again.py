@@ -8,11 +8,11 @@ from contextlib import closing
 import pytest
 from django.db import IntegrityError, connection, transaction
 
+from deadletters.common.failures.failure import Failure
 from deadletters.letters.services.transitions import recover
 from deadletters.letters.store import Store
 from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence
 from queues.core.dead_letters import FailedMessage
-from queues.core.failures.failure import Failure
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.locking import wait_for_lock_waiter
 from tests.support.rows import INSTANCE_ID, get_only_row, insert_row, move_with_sql

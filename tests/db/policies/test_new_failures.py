@@ -8,13 +8,13 @@ import pytest
 from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.common.failures.failure import Failure
 from deadletters.groups import refingerprint
 from deadletters.groups.services import change_group
 from deadletters.letters import services, store
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun, RecoveryStatus
 from deadletters.policies import apply
 from queues.core.dead_letters import FailedMessage, RejectedMessage
-from queues.core.failures.failure import Failure
 from queues.core.outcomes import Cause, FailureReason
 from queues.models import InboxMessage
 from tests.support.connectors import MemoryConnector

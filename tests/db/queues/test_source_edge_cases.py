@@ -7,9 +7,9 @@ import re
 
 import pytest
 
+from deadletters.common.failures.failure import DEFAULT_LIMITS
 from deadletters.models import DeadLetter, Occurrence
 from queues import Subject, append_event, attribute, detail, projects, publish
-from queues.core.failures.failure import DEFAULT_LIMITS
 from queues.core.messages import stream_uuid
 from queues.core.payloads import PLACEHOLDER_KEY
 from queues.core.sources import OUTBOX, PERSPECTIVES

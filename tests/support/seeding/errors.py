@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from queues.core.failures.tracebacks import HEADER
+from deadletters.common.failures.tracebacks import HEADER
 from queues.core.outcomes import Cause, FailureReason
 
 NUMBER_PLACEHOLDER = "{n}"

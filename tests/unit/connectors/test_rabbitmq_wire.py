@@ -6,7 +6,7 @@ from amqp import Message
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.connectors import typed_json
+from deadletters.common import typed_json
 from deadletters.connectors.rabbitmq_wire import MAX_DEPTH, UNREADABLE_HEADER, decode_properties, encode_properties
 from tests.support.rabbitmq import FIELDS, encode_table
 

@@ -5,9 +5,9 @@ import traceback
 
 import pytest
 
+from deadletters.common.failures.failure import attribution
 from deadletters.parsing.error_lines import mask_error_line, mask_other_error_lines
 from deadletters.parsing.fingerprints import compute_fingerprint
-from queues.core.failures.failure import attribution
 
 
 def raised(exception, cause=None, note=None):

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deadletters.common.failures.failure import attribution
+from deadletters.common.text import escape_controls
 from deadletters.parsing.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
 from deadletters.parsing.normalize import MAX_PATTERN_LENGTH
-from queues.core.failures.failure import attribution
-from queues.core.text import escape_controls
 from tests.support.error_texts import (
     BASE,
     HANDLER_FRAME,

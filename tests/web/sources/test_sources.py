@@ -6,6 +6,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, ConnectorError
 from deadletters.connectors.importer import run_import
 from deadletters.groups.refingerprint import update_groups
@@ -13,7 +14,6 @@ from deadletters.letters.search import update_index
 from deadletters.models import ConnectorState, FailureGroup
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Subject
-from queues.core.failures.failure import Failure
 from queues.testing import drain
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
 from tests.support.factories import create_user

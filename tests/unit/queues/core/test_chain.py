@@ -1,6 +1,6 @@
 """Traversing chains of exceptions."""
 
-from queues.core.failures.chain import MAX_NODES, walk
+from deadletters.common.failures.chain import MAX_NODES, walk
 
 
 def catch(function: object) -> BaseException:

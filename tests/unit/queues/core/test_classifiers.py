@@ -21,7 +21,7 @@ import pytest
 import redis.exceptions
 from django.core.exceptions import ValidationError
 
-from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
+from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.outcomes import ErrorAction, ErrorHandling, FailureReason, classify_error
 
 UNKNOWN = FailureReason.UNKNOWN

@@ -12,9 +12,9 @@ import psycopg
 import pytest
 from django.core.exceptions import ValidationError
 
-from queues.core.failures.codes import get_error_code
-from queues.core.failures.failure import attribution
-from queues.core.failures.tracebacks import format_summary
+from deadletters.common.failures.codes import get_error_code
+from deadletters.common.failures.failure import attribution
+from deadletters.common.failures.tracebacks import format_summary
 from queues.core.outcomes import Terminal
 
 

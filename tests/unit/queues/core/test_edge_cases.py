@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject, attribute, attribution, detail
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
-from queues.core.failures.failure import DEFAULT_LIMITS, Subject, attribute, attribution, detail
 from queues.core.payloads import PLACEHOLDER_KEY, PayloadLimits, decode_payload, encode_bytes, encode_payload
 from queues.core.redaction import mask
 from tests.support.raising import raised

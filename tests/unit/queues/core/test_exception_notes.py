@@ -2,7 +2,7 @@
 
 import pytest
 
-from queues.core.failures.failure import DEFAULT_LIMITS, attribution
+from deadletters.common.failures.failure import DEFAULT_LIMITS, attribution
 from queues.core.outcomes import Terminal
 from tests.support.raising import raised
 

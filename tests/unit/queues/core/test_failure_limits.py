@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from queues.core.failures.failure import DEFAULT_LIMITS, FailureLimits, Subject, attribute, attribution, detail
+from deadletters.common.failures.failure import DEFAULT_LIMITS, FailureLimits, Subject, attribute, attribution, detail
 from tests.support.raising import ORDER, QUEUE, BrokenMapping, CardDeclined, RecursiveStr, Unprintable, raised
 from tests.support.storable import is_failure_storable
 

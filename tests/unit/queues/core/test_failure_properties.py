@@ -8,8 +8,16 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
-from queues.core.failures.failure import Failure, FailureLimits, Subject, attribute, attributed, attribution, detail
+from deadletters.common.failures.failure import (
+    Failure,
+    FailureLimits,
+    Subject,
+    attribute,
+    attributed,
+    attribution,
+    detail,
+)
+from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.outcomes import Delay, ErrorAction, Terminal, classify_error
 from tests.support.raising import BrokenGetattribute, RecursiveStr, Unprintable
 from tests.support.storable import is_storable, iter_strings

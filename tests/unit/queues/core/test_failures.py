@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from queues.core.failures.classifiers import DEFAULT_CLASSIFIERS
-from queues.core.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
+from deadletters.common.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
+from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.outcomes import Delay, ErrorAction, ErrorHandling, FailureReason, Terminal, classify_error
 from tests.support.raising import ORDER, QUEUE, TENANT, BrokenGetattribute, BrokenMapping, CardDeclined, raised
 

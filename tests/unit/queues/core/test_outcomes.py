@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deadletters.common.failures.failure import Subject, attribute, attribution
 from queues.core.exceptions import InvalidSetting
-from queues.core.failures.failure import Subject, attribute, attribution
 from queues.core.outcomes import (
     MAX_WAIT,
     Cause,

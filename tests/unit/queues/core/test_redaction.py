@@ -7,10 +7,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from deadletters.common.text import truncate
 from queues.conf import QueueSettings
 from queues.core.exceptions import InvalidSetting
 from queues.core.redaction import MASK, MAX_DEPTH, is_secret, mask, mask_and_truncate, mask_subject, mask_text
-from queues.core.text import truncate
 
 SECRET = "hunter2-s3cr3t"
 

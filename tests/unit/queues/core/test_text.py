@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from queues.core.text import escape_controls, excerpt, excerpt_ends, make_storable, safe_str, truncate
+from deadletters.common.text import escape_controls, excerpt, excerpt_ends, make_storable, safe_str, truncate
 from tests.support.storable import is_storable
 
 ANY_TEXT = st.text("aé💥\x00\x1b\x7f\x9b\r\n\t\ud800\udfff", max_size=30)

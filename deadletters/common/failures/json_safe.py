@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from queues.core.text import excerpt, safe_str, truncation_marker, unprintable
+from deadletters.common.text import excerpt, safe_str, truncation_marker, unprintable
 
 OMITTED = "… (truncated)"
 _MAX_BITS = 3_300

@@ -12,11 +12,11 @@ from itertools import chain, islice
 from types import TracebackType
 from typing import Any, TypeVar
 
-from queues.core.failures.chain import walk
-from queues.core.failures.json_safe import SizeLimit, pairs_to_json_safe
-from queues.core.failures.tracebacks import HEADER, format_chain, format_summary
-from queues.core.introspect import safe_isinstance
-from queues.core.text import excerpt, excerpt_ends, safe_str
+from deadletters.common.failures.chain import walk
+from deadletters.common.failures.json_safe import SizeLimit, pairs_to_json_safe
+from deadletters.common.failures.tracebacks import HEADER, format_chain, format_summary
+from deadletters.common.introspect import safe_isinstance
+from deadletters.common.text import excerpt, excerpt_ends, safe_str
 
 _DICT_DESCRIPTOR = BaseException.__dict__["__dict__"]
 E = TypeVar("E", bound=BaseException | None)

@@ -1,11 +1,23 @@
 """Escape and truncate untrusted text for storage and display."""
 
 import re
+from typing import TypeGuard
 
-from queues.core.introspect import class_name
+from deadletters.common.introspect import class_name
 
 # Includes the bidirectional overrides, which can make one name look like another.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
+
+
+def is_storable_text(value: object) -> TypeGuard[str]:
+    """Return True for a string without NUL characters or surrogates, which PostgreSQL cannot store."""
+    if not isinstance(value, str) or "\x00" in value:
+        return False
+    try:
+        value.encode("utf-8")
+    except UnicodeEncodeError:
+        return False
+    return True
 
 
 def make_storable(text: str) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from queues.core.introspect import safe_getattr, safe_isinstance
+from deadletters.common.introspect import safe_getattr, safe_isinstance
 
 MAX_NODES = 10_000
 

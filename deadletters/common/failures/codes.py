@@ -2,7 +2,7 @@
 
 import re
 
-from queues.core.introspect import as_plain_str, qualified_name, safe_getattr, safe_isinstance
+from deadletters.common.introspect import as_plain_str, qualified_name, safe_getattr, safe_isinstance
 
 _SQLSTATE = re.compile(r"[0-9A-Z]{5}")
 _CODE = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,39}")

@@ -1,4 +1,8 @@
-"""The format of recovery tokens, which link a message that was sent to another system to its dead letter."""
+"""The formats of tokens.
+
+A recovery token links a message that was sent to another system to its dead letter. A source token is the credential
+of a remote source's workers.
+"""
 
 import re
 from uuid import UUID
@@ -7,6 +11,9 @@ TOKEN_HEADER = "deadletters-token"  # noqa: S105 - a header name
 
 TOKEN_PATTERN = re.compile(r"dlr_([0-9a-f]{32})")
 """The prefix lets masking recognise a token in any text."""
+
+SOURCE_TOKEN_PATTERN = re.compile(r"dls_(?P<source>[a-z][a-z0-9_-]{0,49})_[0-9a-f]{48}")
+"""The name of the source lets a worker keep its spool apart from those of other sources."""
 
 
 def format_token(secret: UUID) -> str:

@@ -8,10 +8,10 @@ import traceback
 from collections.abc import Sequence
 from types import FrameType, TracebackType
 
-from queues.core.failures.chain import WrapperError, walk
-from queues.core.failures.codes import get_error_code
-from queues.core.introspect import as_plain_str, class_name, qualified_name, safe_getattr, safe_isinstance
-from queues.core.text import excerpt, safe_str, truncation_marker
+from deadletters.common.failures.chain import WrapperError, walk
+from deadletters.common.failures.codes import get_error_code
+from deadletters.common.introspect import as_plain_str, class_name, qualified_name, safe_getattr, safe_isinstance
+from deadletters.common.text import excerpt, safe_str, truncation_marker
 
 HEADER = "Traceback (most recent call last):"
 MAX_NOTES = 20
@@ -19,7 +19,7 @@ MAX_NOTES = 20
 MAX_WRAPPERS = 100
 """The maximum number of nested wrappers to unwrap, which guards against cycles."""
 
-_OMITTED_MODULE = re.compile(r"^(?:builtins|__main__|queues\.core\.\w+)\.")
+_OMITTED_MODULE = re.compile(r"^(?:builtins|__main__|queues\.core\.\w+|deadletters\.common\.\w+)\.")
 
 
 def format_summary(exc: BaseException) -> str:

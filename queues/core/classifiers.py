@@ -7,8 +7,8 @@ the libraries need not be installed.
 import errno
 from collections.abc import Mapping
 
-from queues.core.failures.codes import get_http_status, get_sqlstate
-from queues.core.introspect import qualified_name, safe_getattr, safe_isinstance
+from deadletters.common.failures.codes import get_http_status, get_sqlstate
+from deadletters.common.introspect import qualified_name, safe_getattr, safe_isinstance
 from queues.core.outcomes import Classification, Classifier, FailureReason
 
 _BY_SQLSTATE = {
@@ -36,9 +36,9 @@ _BY_STATUS = {
 _NETWORK_DOWN = {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH}
 
 _CLASSES: Mapping[FailureReason | None, str] = {
-    FailureReason.TRANSPORT_NOT_READY: "queues.NotReady queues.DestinationTimeout",
+    FailureReason.TRANSPORT_NOT_READY: "deadletters.NotReady queues.DestinationTimeout",
     FailureReason.TRANSPORT_EXCEPTION: """
-        queues.PublishUnconfirmed builtins.ConnectionError builtins.TimeoutError asyncio.IncompleteReadError
+        deadletters.PublishUnconfirmed builtins.ConnectionError builtins.TimeoutError asyncio.IncompleteReadError
         socket.gaierror socket.herror ssl.SSLError urllib.URLError
         http.BadStatusLine http.IncompleteRead smtplib.SMTPConnectError smtplib.SMTPServerDisconnected
         psycopg.OperationalError psycopg.InterfaceError psycopg2.OperationalError psycopg2.InterfaceError

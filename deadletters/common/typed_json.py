@@ -12,8 +12,7 @@ from decimal import Decimal
 from typing import Any
 from uuid import UUID
 
-from queues.core.messages import is_storable_text
-from queues.core.text import make_storable, safe_str
+from deadletters.common.text import is_storable_text, make_storable, safe_str
 
 MAX_DEPTH = 110
 APPROXIMATE = "$approximate"

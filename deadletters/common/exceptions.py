@@ -1,0 +1,40 @@
+"""The exceptions of publishing to a broker, and their base class."""
+
+from datetime import timedelta
+
+
+class QueuesError(Exception):
+    """Base class of the queues' exceptions. A subclass's docstring is its default message."""
+
+    def __str__(self) -> str:
+        return super().__str__() or (type(self).__doc__ or "").strip()
+
+
+class DestinationMissing(QueuesError):
+    """The queue does not exist on the broker."""
+
+    def __init__(self, queue: str) -> None:
+        super().__init__(
+            f'there is no queue "{queue}" on the broker; check the name, or create it with "queues receive --declare"'
+        )
+        self.queue = queue
+
+
+class Unpublishable(QueuesError):
+    """The message exceeds a limit of the broker's protocol."""
+
+
+class NotReady(QueuesError):
+    """The destination is unavailable and certainly does not have the message, so no attempt is counted.
+
+    Attributes:
+        wait: The delay that the destination requested, or zero.
+    """
+
+    def __init__(self, reason: str, *, wait: timedelta = timedelta(0)) -> None:
+        super().__init__(reason)
+        self.wait = wait
+
+
+class PublishUnconfirmed(QueuesError):
+    """The message was sent but not confirmed. The destination may have it, so the attempt is counted."""

@@ -1,0 +1,1 @@
+"""Convert an exception to a `Failure` that can be stored."""

@@ -1,0 +1,152 @@
+"""Publish to a broker through kombu.
+
+Publishing has two steps, so that a failure shows whether the broker may have the message:
+
+1. Check the connection with a round trip. A failure raises `NotReady`, because nothing has been sent.
+2. Send the message once and wait for the reply. A missing reply raises `PublishUnconfirmed`.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from amqp.exceptions import ChannelError
+from kombu.connection import Connection
+from kombu.entity import Exchange
+
+from deadletters.common.exceptions import DestinationMissing, NotReady, PublishUnconfirmed, Unpublishable
+
+# AMQP 0-9-1 encodes names as short strings, and all headers must fit in one frame (128 KiB by default).
+MAX_NAME_BYTES = 255
+MAX_HEADERS_BYTES = 100_000
+
+_TEMPORARY_REJECTIONS = {"MessageNacked", "OutOfMemoryError", "ReadOnlyError", "BusyLoadingError"}
+"""Replies of a broker that is full, read-only or still starting. They are named because redis is optional."""
+
+
+class Publisher:
+    """A lazily opened broker connection, used by one thread at a time. `timeout` is in seconds."""
+
+    def __init__(self, connect: Callable[[], Connection], timeout: float) -> None:
+        self._timeout = timeout
+        self._connect = connect
+        self.connection = connect()
+        self._is_amqp = self.connection.transport.driver_type == "amqp"
+        self._channel: Any = None
+        self._was_returned = False
+
+    def send(
+        self,
+        body: bytes,
+        *,
+        exchange: Exchange,
+        routing_key: str,
+        headers: dict[str, Any],
+        properties: Mapping[str, Any],
+        must_be_declared: bool = False,
+    ) -> None:
+        """Send exactly these headers and properties.
+
+        With `must_be_declared`, Redis also counts a queue as missing unless `is_declared` finds it.
+
+        Raises:
+            NotReady: The broker is unreachable, full or read-only.
+            PublishUnconfirmed: The connection failed or timed out after sending began.
+            DestinationMissing: The queue does not exist.
+            Unpublishable: The message exceeds a limit of the protocol.
+        """
+        if self._is_amqp:
+            _check_amqp_limits(routing_key, headers)
+        if not self._prepare(routing_key) and must_be_declared:
+            raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
+        if exchange.name and not self._is_amqp:  # The client routes the message, so it must know the type.
+            self._channel.exchange_declare(exchange.name, exchange.type)
+        self._was_returned = False
+        others = dict(properties)
+        named = [others.pop(name, None) for name in ("priority", "content_type", "content_encoding")]
+        try:
+            self._channel.basic_publish(
+                self._channel.prepare_message(body, *named, headers, others),
+                exchange=exchange.name,
+                routing_key=routing_key,
+                mandatory=True,
+                timeout=self._timeout,  # Also limits the wait for the confirmation.
+            )
+        except Exception as exc:
+            if type(exc).__name__ in _TEMPORARY_REJECTIONS:
+                raise NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}") from exc
+            if isinstance(exc, ChannelError):
+                raise  # The broker rejected this particular message, for example because of its size.
+            if isinstance(exc, (OSError, *self.connection.connection_errors)):
+                raise PublishUnconfirmed(f"The broker did not confirm the message: {exc}") from exc
+            raise
+        if self._was_returned:
+            raise DestinationMissing(routing_key)
+
+    def close(self) -> None:
+        self._channel = None
+        disconnect(self.connection)
+
+    def _prepare(self, queue: str) -> bool:
+        """Verify the connection with a round trip, and replace it once if it went stale while idle.
+
+        Returns False if the round trip showed that the queue is not declared.
+        """
+        is_reused = self._channel is not None
+        try:
+            if not is_reused:
+                self._channel = open_channel(self.connection)
+                if self._is_amqp:
+                    self._channel.events["basic_return"].add(self._on_return)
+            if not self._is_amqp:
+                return is_declared(self._channel, queue)
+            self._channel.basic_qos(0, 0, False)  # AMQP has no ping. This request changes nothing.
+        except Exception as exc:
+            if not is_reused:
+                raise NotReady(f"The broker cannot be reached: {exc}") from exc
+            self.close()
+            self.connection = self._connect()
+            return self._prepare(queue)
+        return True
+
+    def _on_return(self, *_: Any) -> None:
+        """Record that the queue is missing: an AMQP broker returns an unroutable message, then confirms it."""
+        self._was_returned = True
+
+
+def _check_amqp_limits(queue: str, headers: dict[str, Any]) -> None:
+    """Reject a message that would make the broker close the connection, which would look like an outage."""
+    for name in (queue, *headers):
+        if len(name.encode()) > MAX_NAME_BYTES:
+            raise Unpublishable(f'The name "{name[:50]}…" exceeds the AMQP limit of {MAX_NAME_BYTES} bytes.')
+    size = sum(len(name.encode()) + len(str(value).encode()) for name, value in headers.items())
+    if size > MAX_HEADERS_BYTES:
+        raise Unpublishable(f"The headers have {size:,} bytes; the limit for AMQP is {MAX_HEADERS_BYTES:,}.")
+
+
+def open_channel(connection: Connection) -> Any:
+    """Connect and return a channel. Each failover host is tried once, without kombu's default pause."""
+    connection.ensure_connection(
+        max_retries=max(len(connection.alt) - 1, 0), interval_start=0, interval_step=0, reraise_as_library_errors=False
+    )
+    return connection.channel()
+
+
+def is_declared(channel: Any, queue: str) -> bool:
+    """Return True if the queue was declared on a broker that does not speak AMQP.
+
+    Redis deletes empty lists, so the only lasting trace of a queue is its binding to the exchange of the same name.
+    """
+    try:
+        return any(bound_queue == queue for _key, _pattern, bound_queue in channel.get_table(queue))
+    except KeyError:
+        return False
+
+
+def disconnect(connection: Connection) -> None:
+    """Close a connection without waiting for the broker, which may be unreachable."""
+    with suppress(*connection.connection_errors):
+        if connection.transport.driver_type == "amqp":
+            connection.collect()
+        else:
+            connection.release()  # Here collect() would change the process-wide default socket timeout.
