@@ -11,6 +11,8 @@ from django.utils.module_loading import import_string
 
 from deadletters.conf import conf
 from deadletters.connectors.base import Connector, ConnectorError
+from deadletters.connectors.remote.connector import RemoteConnector
+from deadletters.models import RemoteSource
 from queues.core.redaction import mask_text
 from queues.core.sources import BROKER, SHORT_NAMES
 
@@ -25,8 +27,14 @@ def get_connectors() -> Mapping[str, Connector]:
     return {name: _create_connector(name, config) for name, config in conf().connectors.items()}
 
 
+def load_all_connectors() -> Mapping[str, Connector]:
+    """Return the configured connectors and those of the remote sources, by name. Makes one query."""
+    names = RemoteSource.objects.order_by("name").values_list("name", flat=True)
+    return {**get_connectors(), **{name: RemoteConnector(name) for name in names}}
+
+
 def get_connector(name: str) -> Connector:
-    """Return a connector. Raises ConnectorError if none has that name."""
+    """Return a configured connector. Raises ConnectorError if none has that name."""
     try:
         return get_connectors()[name]
     except KeyError:

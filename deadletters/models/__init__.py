@@ -37,6 +37,7 @@ from deadletters.models.recovery import (
     RunState,
 )
 from deadletters.models.search import LetterSearchEntry
+from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
 
 __all__ = [
@@ -74,10 +75,13 @@ __all__ = [
     "RecoveryRun",
     "RecoveryStatus",
     "RecoveryToken",
+    "RemoteSource",
     "RunKind",
     "RunState",
     "SavedView",
     "SourceCount",
+    "SourceToken",
+    "SourceWorker",
     "SubjectCount",
     "SubjectDelta",
 ]

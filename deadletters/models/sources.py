@@ -1,0 +1,103 @@
+"""The sources that report over HTTP, their tokens, and the workers that capture failures."""
+
+from datetime import timedelta
+from typing import Self
+
+from django.contrib.postgres.fields import ArrayField
+from django.db import models
+from django.db.models import Q
+from django.db.models.functions import Now
+
+WORKER_TIMEOUT = timedelta(seconds=60)
+"""How long a worker counts as live after its last request. It sends a heartbeat every 20 seconds."""
+
+
+class RemoteSource(models.Model):
+    """A service that was added on the Sources page. Its name is the source of its letters."""
+
+    name = models.CharField(max_length=50, primary_key=True)
+    created_at = models.DateTimeField(db_default=Now())
+
+    class Meta:
+        db_table = "deadletters_remote_sources"
+        required_db_vendor = "postgresql"
+        default_permissions = ("add", "change", "delete")
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class SourceTokenQuerySet(models.QuerySet["SourceToken"]):
+    def valid(self) -> Self:
+        return self.filter(Q(expires_at=None) | Q(expires_at__gt=Now()))
+
+
+class SourceToken(models.Model):
+    """The credential with which the workers of one source report failures and claim recoveries.
+
+    Attributes:
+        digest: The SHA-256 hash of the token, which is not stored.
+        suffix: The last characters of the token, by which people recognise it.
+        expires_at: When a token that has been rotated stops working.
+        last_used_at: Accurate to a minute.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    source = models.ForeignKey(RemoteSource, models.CASCADE, db_index=False, related_name="tokens")
+    digest = models.CharField(max_length=64, unique=True)
+    suffix = models.CharField(max_length=4)
+    created_at = models.DateTimeField(db_default=Now())
+    expires_at = models.DateTimeField(null=True)
+    last_used_at = models.DateTimeField(null=True)
+
+    objects = SourceTokenQuerySet.as_manager()
+
+    class Meta:
+        db_table = "deadletters_source_tokens"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+
+
+class SourceWorkerQuerySet(models.QuerySet["SourceWorker"]):
+    def live(self) -> Self:
+        return self.filter(is_stopped=False, last_seen_at__gt=Now() - WORKER_TIMEOUT)
+
+
+class SourceWorker(models.Model):
+    """One run of a worker that captures failures, for a remote source or for the Celery connector.
+
+    Attributes:
+        worker_id: Chosen by the worker each time that it starts.
+        name: For display, such as "celery@host".
+        destinations: The queues for which it claims recoveries.
+        brokers: The addresses of its broker, without credentials.
+        spooled: Records that are waiting to be sent.
+        refused: Records that the dashboard has refused, and the worker keeps.
+        dropped: Records that were lost because the spool was full.
+        connected_since: The start of its current series of requests without a long gap.
+        is_stopped: It has reported that it is shutting down.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    source = models.CharField(max_length=50)
+    worker_id = models.UUIDField()
+    name = models.TextField(db_default="")
+    build = models.TextField(db_default="")
+    destinations = ArrayField(models.TextField(), default=list)
+    brokers = ArrayField(models.TextField(), default=list)
+    spooled = models.BigIntegerField(db_default=0)
+    refused = models.BigIntegerField(db_default=0)
+    dropped = models.BigIntegerField(db_default=0)
+    warnings = ArrayField(models.TextField(), default=list)
+    first_seen_at = models.DateTimeField(db_default=Now())
+    connected_since = models.DateTimeField(db_default=Now())
+    last_seen_at = models.DateTimeField(db_default=Now())
+    is_stopped = models.BooleanField(db_default=False)
+
+    objects = SourceWorkerQuerySet.as_manager()
+
+    class Meta:
+        db_table = "deadletters_source_workers"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+        constraints = [models.UniqueConstraint(name="deadletters_workers_id", fields=["source", "worker_id"])]
