@@ -15,7 +15,7 @@ from urllib.parse import unquote
 from django.conf import settings
 
 from deadletters.common.text import truncation_marker
-from deadletters.common.tokens import TOKEN_PATTERN
+from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
 
 MASK = "••••••"
 
@@ -242,6 +242,8 @@ def mask_text(text: str, _decodings: int = _MAX_DECODINGS) -> str:
         text = _JSON_WEB_TOKEN.sub(lambda match: MASK if match["claims"] else match[0], text)
     if "dlr_" in text:
         text = TOKEN_PATTERN.sub(MASK, text)
+    if "dls_" in text:
+        text = SOURCE_TOKEN_PATTERN.sub(MASK, text)
     if "://" in text:
         text = _URL_CREDENTIALS.sub(keep_prefix, text)
     text = _CARD_NUMBER.sub(_mask_card_number, text)
