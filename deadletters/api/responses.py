@@ -20,6 +20,7 @@ from rest_framework import exceptions
 from rest_framework.settings import api_settings
 
 from deadletters.core.exceptions import StaleChange, UnreadableBody, error_message
+from deadletters.core.rights import SourceDenied
 from deadletters.core.timeouts import is_timeout
 from deadletters.parsing.masked_json import dump_json
 
@@ -76,6 +77,8 @@ def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> Ht
         case StaleChange():
             message = _("The record has a newer version. Nothing was changed. Read it again before you retry.")
             return error_response(HTTPStatus.CONFLICT, "stale_version", message)
+        case SourceDenied():
+            return error_response(HTTPStatus.FORBIDDEN, "permission_denied", str(error))
         case PermissionDenied():
             message = _("The token's user needs the permission %(name)s.") % {"name": error}
             return error_response(HTTPStatus.FORBIDDEN, "permission_denied", message)

@@ -3,7 +3,7 @@
 A service calls `authorize()`, makes its change, and calls `record()` in the same transaction.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -14,6 +14,7 @@ from django.db.models.functions import Left, Now
 from django.http import HttpRequest
 
 from deadletters.common.text import make_storable
+from deadletters.core.rights import SourceDenied, explain_refusal
 from deadletters.models import OperatorAction
 from deadletters.models.activity import NAME_PREFIX
 from queues.core.redaction import mask_and_truncate, mask_text
@@ -32,14 +33,23 @@ class Actor:
     id: str = ""
 
 
-def authorize(user: Any, permission: str) -> Actor:
+def authorize(user: Any, permission: str, *, sources: Iterable[str] | None = None) -> Actor:
     """Check that a user has a permission, and return the actor to pass to `record()`.
+
+    Args:
+        user: The acting user.
+        permission: The permission's full name.
+        sources: The sources that the action affects. By default, the user needs the permission for every source. Pass
+            an empty tuple only if the sources are checked once they are known, or the action affects none.
 
     Raises:
         PermissionDenied: The user is anonymous or lacks the permission, whose name is the exception's message.
+        SourceDenied: The user's permission is limited to other sources.
     """
     if not user.is_authenticated or not user.has_perm(permission):
         raise PermissionDenied(permission)
+    if refusal := explain_refusal(user, permission, sources):
+        raise SourceDenied(refusal)
     return Actor(name=user.get_username(), id=str(user.pk))
 
 

@@ -36,6 +36,7 @@ from deadletters.models.recovery import (
     RunKind,
     RunState,
 )
+from deadletters.models.rights import SourceLimit
 from deadletters.models.search import LetterSearchEntry
 from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
@@ -80,6 +81,7 @@ __all__ = [
     "RunState",
     "SavedView",
     "SourceCount",
+    "SourceLimit",
     "SourceToken",
     "SourceWorker",
     "SubjectCount",

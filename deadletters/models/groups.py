@@ -7,6 +7,7 @@ these models `version` is the version of the fingerprint algorithm and `n` is a 
 
 from datetime import datetime
 
+from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
@@ -39,6 +40,8 @@ class FailureGroup(models.Model):
         pattern: The error message with its variable parts replaced by placeholders.
         location: Where in the code the error was raised.
         letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
+        held_sources, muted_sources, fixed_sources: If a user with limited permissions held, muted or marked the group
+            as fixed, the sources whose letters that decision covers. NULL for every source.
         row_version: A counter for optimistic locking.
         search_text: Masked, lower-case text for searches. NULL until the group is indexed.
     """
@@ -68,6 +71,9 @@ class FailureGroup(models.Model):
     fixed_in_generation = models.TextField(null=True, blank=True)
     operator_disposition = models.IntegerField(choices=Disposition, db_default=Disposition.NONE)
     held_at = models.DateTimeField(null=True, editable=False)
+    held_sources = ArrayField(models.TextField(), null=True, editable=False)
+    muted_sources = ArrayField(models.TextField(), null=True, editable=False)
+    fixed_sources = ArrayField(models.TextField(), null=True, editable=False)
     row_version = models.IntegerField(db_default=1)
     search_text = models.TextField(null=True, editable=False)
 

@@ -123,6 +123,8 @@ class RecoveryRun(models.Model):
             text to keep numbers exact.
         batch: The current batch, counted from 0.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
+        sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
+            that its user may recover. The snapshot narrows them to those of the letters to send.
         warnings: The distinct warnings of the letters in the snapshot, most frequent first. `warned_count` is the
             number of those letters. A letter that gains a warning later gets a new version, and so is not sent.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
@@ -149,6 +151,7 @@ class RecoveryRun(models.Model):
     snapshot_at = models.DateTimeField(null=True)
     snapshot_size = models.IntegerField(null=True)
     fingerprints = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
+    sources = ArrayField(models.TextField(), null=True)
     warnings = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     warned_count = models.IntegerField(db_default=0)
     started_at = models.DateTimeField(null=True)

@@ -10,6 +10,7 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import OperationalError
 
 from deadletters.core.exceptions import DeadLettersError, StaleChange, error_message
+from deadletters.core.rights import SourceDenied
 from deadletters.management.subcommands import (
     check_alerts,
     edit,
@@ -67,6 +68,8 @@ class Command(BaseCommand):
             raise UsageError(error_message(exc)) from exc
         except StaleChange as exc:
             raise CommandError("The record has changed since it was read. Nothing was saved.") from exc
+        except SourceDenied as exc:
+            raise CommandError(str(exc)) from exc
         except PermissionDenied as exc:
             raise CommandError(f"{context.user.get_username()} does not have the permission “{exc}”.") from exc
         except ObjectDoesNotExist as exc:

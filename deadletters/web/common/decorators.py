@@ -83,8 +83,8 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
                     if not (request.user.has_perm(VIEW) and any(map(request.user.has_perm, permissions))):
                         raise PermissionDenied
                     response = view(request, *args, **kwargs)
-            except PermissionDenied:
-                return errors.permission_denied(request)
+            except PermissionDenied as exc:
+                return errors.permission_denied(request, exc)
             except Http404:
                 return errors.page_not_found(request)
             except DatabaseError as exc:

@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit.log import record_denied
 from deadletters.core import permissions
 from deadletters.core.exceptions import UnreadableBody
+from deadletters.core.rights import SourceDenied
 from deadletters.web.common.http import get_parent_page, wants_fragment
 
 ERROR_TEMPLATE = "deadletters/errors/error.html"
@@ -62,6 +63,8 @@ def permission_denied(request: HttpRequest, exception: Exception | None = None) 
         message %= {"name": user.get_username()}
         return error_response(request, ERROR_TEMPLATE, message, status=403, title=_("No access"), offers_sign_out=True)
     message = _("You do not have permission to do this. Ask an administrator for access.")
+    if isinstance(exception, SourceDenied):
+        message = str(exception)
     return error_response(request, ERROR_TEMPLATE, message, status=403, title=_("Permission denied"))
 
 
