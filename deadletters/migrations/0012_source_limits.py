@@ -1,0 +1,55 @@
+import django.contrib.postgres.fields
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    dependencies = [
+        ("deadletters", "0011_remote_sources"),
+    ]
+
+    operations = [
+        migrations.CreateModel(
+            name="SourceLimit",
+            fields=[
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("auth_group_id", models.BigIntegerField(unique=True, verbose_name="auth group")),
+                (
+                    "sources",
+                    django.contrib.postgres.fields.ArrayField(
+                        base_field=models.TextField(), blank=True, default=list, size=None
+                    ),
+                ),
+            ],
+            options={
+                "db_table": "deadletters_source_limits",
+                "default_permissions": (),
+                "required_db_vendor": "postgresql",
+            },
+        ),
+        migrations.AddField(
+            model_name="failuregroup",
+            name="fixed_sources",
+            field=django.contrib.postgres.fields.ArrayField(
+                base_field=models.TextField(), editable=False, null=True, size=None
+            ),
+        ),
+        migrations.AddField(
+            model_name="failuregroup",
+            name="held_sources",
+            field=django.contrib.postgres.fields.ArrayField(
+                base_field=models.TextField(), editable=False, null=True, size=None
+            ),
+        ),
+        migrations.AddField(
+            model_name="failuregroup",
+            name="muted_sources",
+            field=django.contrib.postgres.fields.ArrayField(
+                base_field=models.TextField(), editable=False, null=True, size=None
+            ),
+        ),
+        migrations.AddField(
+            model_name="recoveryrun",
+            name="sources",
+            field=django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
+        ),
+    ]
