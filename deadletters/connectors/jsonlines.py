@@ -1,16 +1,13 @@
 """Read failed messages from a JSON Lines file. The format is described in `docs/how-to/import-file.md`."""
 
 import hashlib
-from base64 import b64decode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
-from datetime import datetime
-from typing import IO, Any
+from typing import IO
 
-from deadletters.common.failures.failure import Failure
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.connectors.records import MESSAGE_FIELDS, read_fields, read_message
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.outcomes import FailureReason
@@ -20,15 +17,7 @@ BATCH_SIZE = 500
 BATCH_BYTES = 8 * 1024 * 1024
 MAX_REPORTED_ERRORS = 20
 
-_BODY_KEYS = ("payload", "body", "body_base64")
-_KEY_TYPES: Mapping[str, tuple[type, str]] = {
-    **dict.fromkeys(["type", "body", "body_base64", "id", "destination", "error", "failed_at"], (str, "a string")),
-    **dict.fromkeys(["build", "stream", "token"], (str, "a string")),
-    **dict.fromkeys(["headers", "properties", "detail"], (dict, "an object")),
-    "subjects": (list, "an array"),
-    "attempts": (int, "an integer"),
-    "payload": (object, "JSON"),
-}
+_FIELDS = {**MESSAGE_FIELDS, "stream": str}
 
 
 class FileSource(Connector):
@@ -87,44 +76,23 @@ def parse_line(line: bytes) -> ImportedMessage:
     """Parse the JSON object for one message. Raises `ValueError` or `PayloadUnreadable`."""
     limits = conf().payload_limits()
     members = parse_members(line, limits=limits)
-    values: dict[str, Any] = {
-        key: value for key, (value, _) in members.items() if value is not None or key == "payload"
-    }
-    for key, value in values.items():
-        if key not in _KEY_TYPES:
+    values = read_fields({key: value for key, (value, _) in members.items()}, _FIELDS)
+    for key, (value, _) in members.items():
+        if value is not None and key not in (*_FIELDS, "payload"):
             raise ValueError(f'unknown key "{excerpt(key, 50)}"')
-        if key != "payload" and type(value) is not _KEY_TYPES[key][0]:  # isinstance() takes True for an integer.
-            raise ValueError(f'"{key}" must be {_KEY_TYPES[key][1]}')
-    if not values.get("type") or len(values.keys() & _BODY_KEYS) != 1:
-        raise ValueError('"type" and exactly one of "payload", "body" and "body_base64" are required')
-    if values["type"] == ALERT_MESSAGE_TYPE:  # Alert rules ignore this type.
-        raise ValueError(f'the type "{ALERT_MESSAGE_TYPE}" is reserved')
-    if not all(isinstance(item, dict) and item.keys() == {"type", "id"} for item in values.get("subjects", [])):
-        raise ValueError('each subject must be an object with "type" and "id"')
-    failed_at = datetime.fromisoformat(values["failed_at"]) if "failed_at" in values else None
-    if failed_at and failed_at.tzinfo is None:
-        raise ValueError('"failed_at" must include a time zone')
+    if any(isinstance(item, dict) and item.keys() - {"type", "id"} for item in values.get("subjects", [])):
+        raise ValueError('a subject can have only "type" and "id"')
+    if values.get("type") == "":
+        raise ValueError('"type" is required')
 
     for key in values.keys() & {"headers", "properties"}:  # They are redelivered, so their numbers must not be rounded.
         values[key] = read_metadata(members[key][1].decode(), limits.max_depth)
-    if "payload" in values:
-        body = members["payload"][1]
-    else:
-        body = values["body"].encode() if "body" in values else b64decode(values["body_base64"], validate=True)
-    has_failure = values.keys() & {"error", "subjects", "detail"}
     return ImportedMessage(
-        body=body,
-        type=values["type"],
-        destination=values.get("destination"),
+        **read_message(values, members["payload"][1] if "payload" in members else None),
         identity=values.get("id"),
-        token=values.get("token"),
         failure_id=values.get("failed_at", ""),
         headers=values.get("headers", {}),
         properties=values.get("properties", {}),
-        failure=Failure.from_stored(values.get("error"), values) if has_failure else None,
         reason=FailureReason.UNKNOWN,
-        failed_at=failed_at,
-        attempts=values.get("attempts", 0),
-        build=values.get("build", ""),
         stream=values.get("stream"),
     )

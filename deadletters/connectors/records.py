@@ -1,0 +1,156 @@
+"""Read the records in which workers report failures and successes. See `docs/reference/protocol.md`.
+
+A failure has the fields of a line of an import file, and a few more. Unknown fields are ignored, because the worker may
+be newer than this code.
+"""
+
+import json
+from base64 import b64decode
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any
+from uuid import UUID
+
+from deadletters.common import typed_json
+from deadletters.common.failures.failure import Failure
+from deadletters.common.text import excerpt
+from deadletters.connectors.base import ImportedMessage, Receipt
+from deadletters.connectors.subjects import has_subject_rules
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.parsing.masked_json import dump_json
+from queues.core.outcomes import FailureReason
+
+MAX_WARNINGS = 20
+
+MESSAGE_FIELDS: Mapping[str, type] = {
+    **dict.fromkeys(["type", "body", "body_base64", "id", "destination", "error", "failed_at", "build", "token"], str),
+    **dict.fromkeys(["headers", "properties", "detail"], dict),
+    "subjects": list,
+    "attempts": int,
+}
+"""The fields that a failure record shares with a line of an import file, except `payload`, which can be any JSON."""
+
+_FAILURE_FIELDS = {**MESSAGE_FIELDS, "reason": int, "warnings": list, "worker": str, "is_rejected": bool}
+_TYPE_NAMES = {str: "a string", dict: "an object", list: "an array", int: "an integer", bool: "true or false"}
+_REASONS = frozenset(FailureReason)
+
+
+def parse_record(record: Mapping[str, Any]) -> ImportedMessage | Receipt | str:
+    """Return the failure, the receipt or the id of the successful message in a record.
+
+    Raises:
+        ValueError: The record is invalid. The message says why.
+    """
+    envelope = read_fields(record, {"record_id": str, "kind": str}, required=("record_id", "kind"))
+    match envelope["kind"]:
+        case "failure":
+            return _parse_failure(record)
+        case "receipt":
+            values = read_fields(record, {"token": str, "type": str, "succeeded_at": str}, required=("token",))
+            succeeded_at = _read_time(values, "succeeded_at")
+            if succeeded_at and not 1970 <= succeeded_at.year < 9000:
+                raise ValueError('"succeeded_at" is out of range')
+            return Receipt(
+                token=values["token"],
+                type=values.get("type", ""),
+                succeeded_at=succeeded_at and succeeded_at.astimezone(UTC),
+            )
+        case "success":
+            return str(read_fields(record, {"id": str}, required=("id",))["id"])
+    raise ValueError(f'unknown kind "{excerpt(envelope["kind"], 50)}"')
+
+
+def read_fields(values: Mapping[str, Any], types: Mapping[str, type], required: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Return the values that `types` names and that are not null. Raises ValueError for a wrong or missing one."""
+    fields = {name: values[name] for name in types if values.get(name) is not None}
+    for name, value in fields.items():
+        if type(value) is not types[name]:  # isinstance() takes True for an integer.
+            raise ValueError(f'"{name}" must be {_TYPE_NAMES[types[name]]}')
+    for name in required:
+        if fields.get(name, "") == "":
+            raise ValueError(f'"{name}" is required')
+    return fields
+
+
+def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, Any]:
+    """Return the arguments of `ImportedMessage` that files and records share. Raises ValueError.
+
+    Args:
+        values: The result of `read_fields` for `MESSAGE_FIELDS`.
+        payload: The JSON text of `payload`, or None if there is no such field.
+    """
+    if "type" not in values or sum(["body" in values, "body_base64" in values, payload is not None]) != 1:
+        raise ValueError('"type" and exactly one of "payload", "body" and "body_base64" are required')
+    if values["type"] == ALERT_MESSAGE_TYPE:  # Alert rules ignore this type.
+        raise ValueError(f'the type "{ALERT_MESSAGE_TYPE}" is reserved')
+    if not all(isinstance(item, dict) and item.keys() >= {"type", "id"} for item in values.get("subjects", [])):
+        raise ValueError('each subject must be an object with "type" and "id"')
+    if payload is None:
+        payload = values["body"].encode() if "body" in values else b64decode(values["body_base64"], validate=True)
+    has_failure = values.keys() & {"error", "subjects", "detail"}
+    return {
+        "body": payload,
+        "type": values["type"],
+        "destination": values.get("destination"),
+        "token": values.get("token"),
+        "failure": Failure.from_stored(values.get("error"), values) if has_failure else None,
+        "failed_at": _read_time(values, "failed_at"),
+        "attempts": values.get("attempts", 0),
+        "build": values.get("build", ""),
+    }
+
+
+def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
+    values = read_fields(record, _FAILURE_FIELDS)
+    if not all(isinstance(warning, str) for warning in values.get("warnings", [])):
+        raise ValueError("each warning must be a string")
+    # Some languages send every field that they know, as null.
+    has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
+    message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
+    return ImportedMessage(
+        **message,
+        identity=values.get("id") or record["record_id"],
+        failure_id=record["record_id"],
+        unrecoverable_reason="" if message["destination"] else "The worker did not report its destination.",
+        headers=_decode_typed(values, "headers"),
+        properties=_decode_typed(values, "properties"),
+        reason=values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN,
+        is_rejected=values.get("is_rejected", False),
+        imported_from=values.get("worker", ""),
+        warnings=values.get("warnings", [])[:MAX_WARNINGS],
+        variables=_read_arguments(message["body"]) if has_subject_rules() else {},
+    )
+
+
+def _read_time(values: Mapping[str, Any], name: str) -> datetime | None:
+    time = datetime.fromisoformat(values[name]) if name in values else None
+    if time and time.tzinfo is None:
+        raise ValueError(f'"{name}" must include a time zone')
+    return time
+
+
+def _decode_typed(values: Mapping[str, Any], name: str) -> dict[Any, Any]:
+    with suppress(ValueError, TypeError, AttributeError, ArithmeticError, RecursionError):
+        if isinstance(decoded := typed_json.decode(values.get(name, {})), dict):
+            return decoded
+    raise ValueError(f'"{name}" has an invalid typed value')
+
+
+def _read_arguments(body: bytes) -> dict[str, Any]:
+    """Return a task's `args` and `kwargs` for subject rules. Only JSON is read: other serializers can run code."""
+    with suppress(ValueError, TypeError, AttributeError, RecursionError):
+        match json.loads(body, object_hook=_unwrap_value):
+            case [args, kwargs, _] | {"args": args, "kwargs": kwargs}:  # Protocol 2 or 1.
+                return {"args": args, "kwargs": kwargs}
+    return {}
+
+
+def _unwrap_value(value: dict[str, Any]) -> Any:
+    """Replace the objects with which kombu represents UUIDs, decimals and dates by their text."""
+    match value:
+        case {"__type__": "uuid", "__value__": {"hex": digits}}:
+            return str(UUID(digits))
+        case {"__type__": _, "__value__": inner}:
+            return inner
+    return value
