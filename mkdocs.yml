@@ -60,6 +60,7 @@ nav:
           - how-to/hooks.md
           - how-to/testing.md
       - Connect existing systems:
+          - how-to/services.md
           - how-to/celery.md
           - how-to/rabbitmq.md
           - how-to/sqs.md

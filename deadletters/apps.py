@@ -30,10 +30,12 @@ class DeadLettersConfig(AppConfig):
 
 
 def _install_celery_capture(sender: Any, **_: Any) -> None:
-    from deadletters.connectors.celery import CeleryConnector
+    from deadletters.client.connecting import is_connected
+    from deadletters.connectors.celery import CeleryConnector, LocalDashboard
     from deadletters.connectors.registry import get_connectors
 
-    if connector := next((each for each in get_connectors().values() if isinstance(each, CeleryConnector)), None):
-        from deadletters.connectors.celery import worker  # Importing it connects signal receivers.
+    connector = next((each for each in get_connectors().values() if isinstance(each, CeleryConnector)), None)
+    if connector and not is_connected(sender.app):
+        from deadletters.client import worker  # Importing it connects signal receivers.
 
-        worker.install(sender, connector)
+        worker.install(sender, connector.capture, LocalDashboard(connector))

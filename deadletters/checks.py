@@ -63,7 +63,7 @@ def check_celery_spool(**_: Any) -> list[CheckMessage]:
         checks.Warning(warning, id="deadletters.W006")
         for connector in get_connectors().values()
         if isinstance(connector, CeleryConnector)
-        for warning in connector.find_warnings()
+        for warning in connector.capture.find_warnings()
     ]
 
 

@@ -1,6 +1,7 @@
 """Celery tasks. All state is in the database, so a task may be lost, repeated or interrupted."""
 
 import mmap
+from functools import partial
 from typing import Any
 
 from celery import Task, shared_task
@@ -12,6 +13,9 @@ from queues import deduplication, heartbeat, wakeups
 from queues.conf import conf
 from queues.drainer import drain
 from queues.store import counters, partitions
+
+queues_task = partial(shared_task, is_queues_task=True)
+"""Marks the tasks that Celery capture leaves alone."""
 
 worker_busy = Signal()
 """Sent about once a second, on a separate thread, while a drain occupies a Celery process.
@@ -32,7 +36,7 @@ def request_shutdown(**_: Any) -> None:
     _shutdown_flag[0] = 1
 
 
-@shared_task(
+@queues_task(
     name=wakeups.DRAIN_TASK,
     bind=True,
     acks_late=False,
@@ -69,7 +73,7 @@ def create_partitions(**_: Any) -> None:
         connection.close()  # Pool processes are forked from this one and must not inherit the connection.
 
 
-@shared_task(name="queues.cleanup", ignore_result=True)
+@queues_task(name="queues.cleanup", ignore_result=True)
 def cleanup() -> None:
     """Maintain the delivery log's partitions, and delete stale worker rows and expired deduplication IDs."""
     partitions.create_upcoming(conf().delivery_log_months_ahead)
@@ -79,7 +83,7 @@ def cleanup() -> None:
     deduplication.delete_expired()
 
 
-@shared_task(name="queues.roll_up_counters", ignore_result=True)
+@queues_task(name="queues.roll_up_counters", ignore_result=True)
 def roll_up_counters() -> None:
     """Add pending counter deltas to the totals of each source."""
     counters.roll_up()

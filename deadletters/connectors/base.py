@@ -4,9 +4,9 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, ClassVar
-from uuid import UUID
 
 from deadletters.common.failures.failure import Failure
+from deadletters.common.redelivery import Redelivery
 from deadletters.common.tokens import TOKEN_HEADER
 from queues.core.outcomes import FailureReason
 
@@ -117,28 +117,6 @@ class Batch:
     warnings: Sequence[str] = ()
     warnings_if_interrupted: Sequence[str] = ()
     is_incomplete: bool = False
-
-
-@dataclass(frozen=True, kw_only=True)
-class Redelivery:
-    """A letter to send back to its source. Most attributes have the values of its `ImportedMessage`.
-
-    Attributes:
-        id: Identifies this recovery. It stays the same if sending is retried.
-        token: Send it with the message if the source allows that, normally in the `TOKEN_HEADER` header.
-        body: The original bytes, or the edited payload.
-        is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
-    """
-
-    id: UUID
-    token: str = field(repr=False)
-    type: str
-    destination: str
-    identity: str | None
-    body: bytes
-    headers: Mapping[str, Any]
-    properties: Mapping[str, Any]
-    is_edited: bool
 
 
 class Connector:

@@ -11,7 +11,7 @@ from typing import Any
 
 from kombu import compression
 
-from deadletters.connectors.celery.messages import is_task
+from deadletters.client.messages import is_task
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
 _OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")

@@ -30,24 +30,24 @@ from amqp.exceptions import (
     ResourceLocked,
 )
 
-from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
-from deadletters.connectors import rabbitmq_wire as wire
-from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
-from deadletters.connectors.broker_tasks import get_task_id, identify_task
-from deadletters.connectors.celery.messages import (
+from deadletters.client.messages import (
     ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
     ROUTING_HEADER,
     get_own_token,
     restart_task,
 )
+from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
+from deadletters.common.redelivery import remove_failure_headers
+from deadletters.connectors import rabbitmq_wire as wire
+from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.broker_tasks import get_task_id, identify_task
 from deadletters.connectors.options import check_queue_options
 from deadletters.connectors.rabbitmq_headers import (
     Diagnosis,
     diagnose,
     get_message_type,
     has_retry_loop,
-    remove_failure_headers,
 )
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed

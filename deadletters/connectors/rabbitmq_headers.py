@@ -21,18 +21,6 @@ _REASONS = {
 }
 _CONSUMER_REASONS = ("rejected", "delivery_limit")
 _DELAY_QUEUE_NAME = re.compile("retry|retries|delay|wait|backoff", re.IGNORECASE)
-_FAILURE_PREFIXES = (
-    "x-first-death-",
-    "x-last-death-",
-    "MT-Fault-",
-    "NServiceBus.ExceptionInfo.",
-    "NServiceBus.Retries",
-)
-_FAILURE_HEADERS = {
-    *("x-death", "x-delivery-count", "x-acquired-count", "MT-Reason", "MT-Redelivery-Count"),
-    *("NServiceBus.FailedQ", "NServiceBus.TimeOfFailure"),
-    *("x-exception-message", "x-exception-stacktrace", "x-original-exchange", "x-original-routingKey"),
-}
 
 CountConsumers = Callable[[str], int | None]
 """Returns the number of consumers of a queue, or None if there is no such queue."""
@@ -104,15 +92,6 @@ def has_retry_loop(headers: Mapping[str, Any], queue: str) -> bool:
     delays = {_get_text(entry, "queue") for entry in deaths if entry.get("reason") == "expired"} - {queue}
     has_delay = any(not name.startswith("celery_delayed_") for name in delays)
     return has_delay and any(entry.get("queue") == queue for entry in deaths)
-
-
-def remove_failure_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the headers without the record of earlier failures, so that consumers start counting retries afresh."""
-    return {
-        name: value
-        for name, value in headers.items()
-        if name not in _FAILURE_HEADERS and not str(name).startswith(_FAILURE_PREFIXES)
-    }
 
 
 def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountConsumers) -> Diagnosis:

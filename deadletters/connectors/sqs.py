@@ -12,10 +12,10 @@ from functools import cache, partial
 from http import HTTPStatus
 from typing import Any
 
+from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
-from deadletters.connectors.celery.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.connectors.options import check_queue_options
 from deadletters.parsing.fingerprints import CUSTOM_KEY
 from queues.conf import conf

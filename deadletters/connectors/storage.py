@@ -17,6 +17,7 @@ from django.db.models import F, Q
 from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
 
+from deadletters.client.messages import RECOVERED_TASK_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
@@ -24,7 +25,6 @@ from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER, TOKEN_PATTERN, parse_token
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.broker_tasks import decompress, identify_task
-from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER
 from deadletters.connectors.receipts import IssuedToken, find_tokens
 from deadletters.connectors.sightings import BROKER, WORKER, Sightings
 from deadletters.connectors.subjects import add_subjects

@@ -305,7 +305,7 @@ class CelerySource:
     def fail_redelivered(self) -> list[bytes]:
         messages = self.consume()
         for message in messages:
-            self.connector.capture(
+            self.connector.capture.add_failure(
                 message,
                 Failure(message="ValueError: no such order"),
                 reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
@@ -317,7 +317,7 @@ class CelerySource:
         return [message.body for message in messages]
 
     def count_unacknowledged(self) -> int:
-        return len(list(self.connector.spool.directory.iterdir()))
+        return len(list(self.connector.capture.spool.directory.iterdir()))
 
     def take_redelivered(self) -> list[bytes]:
         return [message.body for message in self.consume()]

@@ -12,8 +12,8 @@ import pytest
 from django.db import connections
 from django.utils import timezone
 
+from deadletters.client.messages import restart_task
 from deadletters.connectors import Batch
-from deadletters.connectors.celery.messages import restart_task
 from deadletters.connectors.importer import store_batch
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.storage import SUCCESS_WARNING, store_messages

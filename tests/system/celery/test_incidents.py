@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from deadletters.letters import services
-from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter, RecoveryStatus, SourceWorker
 from tests.support.factories import create_user
 from tests.support.workers import eventually
 from tests.system.celery.deployment import stop_database
@@ -138,14 +138,14 @@ def test_tasks_that_run_while_the_worker_loses_its_broker_keep_their_outcome(dep
 
 def test_shutdown_waits_for_the_database_and_the_worker_does_not(deploy):
     project = Project(deploy, Setup("prefork"))
-    eventually(ConnectorState.objects.exclude(warnings={}).exists, "the temporary spool is reported")
+    eventually(SourceWorker.objects.exclude(warnings=[]).exists, "the temporary spool is reported")
 
     with stop_database():
         failing = project.send("fail")
         project.wait_for("task_failure", failing)
         project.wait_for("finished", project.send("succeed"))
         project.deployment.signal_worker(signal.SIGTERM)
-        eventually(lambda: "spool_delays_shutdown" in project.deployment.read_log("worker"), "the worker waits")
+        eventually(lambda: "The shutdown waits" in project.deployment.read_log("worker"), "the worker waits")
     project.deployment.stop_worker(None)
 
     assert str(DeadLetter.objects.get().source_id) == failing
@@ -159,8 +159,7 @@ def test_shutdown_logs_how_many_records_it_leaves_behind(deploy):
             project.wait_for("task_failure", project.send("fail"))
         project.deployment.stop_worker()
 
-    (line,) = [line for line in project.deployment.read_log("worker").splitlines() if "spool_not_imported" in line]
-    assert "records=2" in line
+    assert "2 records were not sent" in project.deployment.read_log("worker")
 
 
 def test_failures_and_receipts_arrive_without_a_spool_from_processes_that_run_one_task(deploy):

@@ -17,14 +17,14 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
 from deadletters.checks import check_celery_spool
-from deadletters.connectors import ConnectorError
+from deadletters.client.attempts import Attempt, ObservedTrace
+from deadletters.client.brokers import describe_broker
+from deadletters.common import typed_json
+from deadletters.connectors import TOKEN_HEADER, ConnectorError
 from deadletters.connectors.celery import CeleryConnector
-from deadletters.connectors.celery.attempts import Attempt, ObservedTrace
-from deadletters.connectors.celery.brokers import describe_broker
-from deadletters.connectors.celery.spool import Spool
 from deadletters.connectors.importer import run_import
 from deadletters.letters import services
-from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
+from deadletters.models import DeadLetter, MessageSuccess, Occurrence, RecoveryStatus
 from queues import circuits
 from queues.core.outcomes import FailureReason
 from queues.models import OutboxMessage
@@ -287,19 +287,6 @@ def test_deployment_check_warns_about_a_temporary_spool(celery, connect, directo
     assert [message.id for message in check_celery_spool()] == ["deadletters.W006"] * is_temporary
 
 
-def test_records_are_forced_to_the_disk_if_the_broker_still_has_the_message_and_during_an_outage(tmp_path, monkeypatch):
-    spool, sizes = Spool(tmp_path), []
-    monkeypatch.setattr(os, "fsync", lambda descriptor: sizes.append(os.fstat(descriptor).st_size))
-
-    spool.add(b"1")
-    spool.add(b"22", sync=True)
-    assert sizes == [2]
-
-    spool.set_outage(True)
-    spool.add(b"333")
-    assert sorted(sizes[1:]) == [1, 2, 3]
-
-
 def test_an_exception_that_the_process_was_already_handling_is_not_the_outcome_of_a_task():
     with Celery(set_as_current=False, fixups=[]) as app:
         task = app.task(uuid4, name="succeed", shared=False)
@@ -320,11 +307,11 @@ def test_failures_are_imported_from_memory_if_the_spool_cannot_be_written(celery
         run_import(celery.connector)
 
     assert bytes(DeadLetter.objects.get().envelope_raw) == body
-    assert not celery.connector.spool.has_records()
+    assert not celery.connector.capture.spool.has_records()
 
 
 def test_a_file_that_a_killed_worker_left_incomplete_is_imported_as_bytes(celery):
-    directory = celery.connector.spool.directory
+    directory = celery.connector.capture.spool.directory
     directory.mkdir()
     (directory / "1000000000000000000-abandoned.tmp").write_bytes(b'{"body": ')
     (directory / "9000000000000000000-in-progress.tmp").write_bytes(b"{")
@@ -333,3 +320,38 @@ def test_a_file_that_a_killed_worker_left_incomplete_is_imported_as_bytes(celery
 
     assert (bytes(letter.envelope_raw), letter.destination) == (b'{"body": ', None)
     assert celery.count_unacknowledged() == 1
+
+
+def test_records_that_an_earlier_version_left_in_the_spool_are_imported(celery, lea):
+    directory, now = celery.connector.capture.spool.directory, datetime.now(UTC)
+    directory.mkdir()
+    failure = {
+        "body": b"[[1], {}, {}]",
+        "type": "shop.charge",
+        "identity": "task-1",
+        "destination": celery.queue.name,
+        "headers": {"id": "task-1", "task": "shop.charge", "sent": now},
+        "properties": {"content_type": "application/json", "content_encoding": "utf-8"},
+        "error": "ValueError: no",
+        "error_structure": {"subjects": [{"type": "order", "id": "1"}]},
+        "reason": 5,
+        "is_rejected": False,
+        "failed_at": now,
+        "attempts": 1,
+        "build": "1.0",
+        "imported_from": "celery@old",
+        "warnings": [],
+    }
+    (directory / "1-a.json").write_text(json.dumps(typed_json.encode(failure)))
+    (letter,) = import_from_source()
+    assert (letter.origin["identity"], letter.subjects.get().id, letter.error_text) == ("task-1", "1", "ValueError: no")
+
+    recover_and_drain(letter, lea)
+    (message,) = celery.consume()
+    assert (message.body, message.headers["sent"]) == (failure["body"], now)
+    receipt = {"receipt": message.headers[TOKEN_HEADER], "type": "shop.charge", "succeeded_at": datetime.now(UTC)}
+    (directory / "2-b.json").write_text(json.dumps(typed_json.encode(receipt)))
+    (directory / "3-c.json").write_text(json.dumps({"success": "task-2"}))
+    import_from_source()
+
+    assert (DeadLetter.objects.get().recovery_status, MessageSuccess.objects.count()) == (RecoveryStatus.RECOVERED, 1)

@@ -14,8 +14,8 @@ from amqp import Message
 from django.db import OperationalError, connection
 from kombu import Connection, Producer
 
+from deadletters.client.messages import ROUTING_HEADER, get_own_token
 from deadletters.connectors import TOKEN_HEADER, ConnectorError, rabbitmq, rabbitmq_wire
-from deadletters.connectors.celery.messages import ROUTING_HEADER, get_own_token
 from deadletters.connectors.importer import run_import, store_batch
 from deadletters.connectors.registry import get_connector
 from deadletters.letters.services import edit

@@ -21,12 +21,12 @@ from celery import Task, signals, states
 from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 from kombu.exceptions import EncodeError, OperationalError
 
+from deadletters.client.chords import avoid_second_count
+from deadletters.client.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
 from deadletters.common.failures.failure import Failure, attribution
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.failures.tracebacks import format_summary
-from deadletters.connectors.base import TOKEN_HEADER
-from deadletters.connectors.celery.chords import avoid_second_count
-from deadletters.connectors.celery.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
-from queues.core.outcomes import FailureReason
+from deadletters.common.tokens import TOKEN_HEADER
 
 WORK_DONE_WARNING = (
     "The task's own code succeeded, and the error came afterwards, for example while storing the result. Recovery "

@@ -4,6 +4,7 @@ This process has each message as it arrived, sees whether Celery acknowledges it
 It therefore writes every record. `attempts` tells it how each task ended.
 """
 
+import logging
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -12,7 +13,6 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, ClassVar
 
-import structlog
 from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
 from celery import Task, states
 from celery.concurrency import get_implementation, thread
@@ -24,15 +24,15 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.message import Message
 
+from deadletters.client.attempts import Attempt, ObservedTrace, Outcome, Report, take_outcome
+from deadletters.client.capture import Capture
+from deadletters.client.messages import ROUTING_HEADER, Recovery, is_redelivered
+from deadletters.client.reporter import Dashboard, Reporter
 from deadletters.common.failures.failure import Failure, attribution
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.failures.tracebacks import format_summary
-from deadletters.connectors.celery.attempts import Attempt, ObservedTrace, Outcome, Report, take_outcome
-from deadletters.connectors.celery.connector import CeleryConnector
-from deadletters.connectors.celery.messages import ROUTING_HEADER, Recovery, is_redelivered
-from deadletters.connectors.celery.spool_importer import SpoolImporter
-from queues.core.outcomes import FailureReason
 
-log = structlog.get_logger(__name__)
+log = logging.getLogger(__package__)
 
 CHORD_WARNING = "This task belongs to a chord. Even if its recovery succeeds, the chord's callback may not run."
 ERRBACK_WARNING = "This task has error callbacks, which may have run. Recovery does not undo their effects."
@@ -44,9 +44,9 @@ STILL_QUEUED_WARNING = (
 UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
 
 
-def install(worker: WorkController, connector: CeleryConnector) -> None:
+def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> None:
     """Turn on capture in a worker that is starting."""
-    CapturingConsumer.connector = connector
+    CapturingConsumer.capture, CapturingConsumer.dashboard = capture, dashboard
     worker.consumer_cls = _extend(worker.consumer_cls, CapturingConsumer)
     worker.pool_cls = _extend(get_implementation(worker.pool_cls), ObservingPool)
 
@@ -65,7 +65,7 @@ def _log_errors() -> Iterator[None]:
     try:
         yield
     except Exception:
-        log.exception("capture_failed")
+        log.exception("A task could not be captured.")
 
 
 class ObservingPool(BasePool):  # type: ignore[misc]
@@ -111,7 +111,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return Attempt(self.type, str(self.id), self.recovery, retries if isinstance(retries, int) else 0)
 
     def get_spool_directory(self) -> str:
-        return str(self.consumer.connector.spool.directory)
+        return str(self.consumer.capture.spool.directory)
 
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
         if self.outcome is None:
@@ -211,7 +211,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def record(self, *, is_queued: bool = False, is_rejected: bool = False) -> None:
         """Write the outcome, if there is one, to the spool. `is_queued` means that the broker keeps the message."""
-        outcome, connector = self.outcome, self.consumer.connector
+        outcome, capture = self.outcome, self.consumer.capture
         if outcome is None or self.is_recorded or (is_queued and self.is_interrupted):
             return
         self.is_recorded = True
@@ -223,7 +223,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 outcome = Outcome(states.FAILURE, failure, FailureReason.UNKNOWN, (UNKNOWN_OUTCOME_WARNING,))
             if outcome.failure:
                 warnings = [*outcome.warnings, *self.find_warnings(), *([STILL_QUEUED_WARNING] if is_queued else [])]
-                connector.capture(
+                capture.add_failure(
                     self.message,
                     outcome.failure,
                     reason=outcome.reason,
@@ -239,9 +239,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     is_rejected=is_rejected and not self.acknowledged,
                 )
             elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
-                connector.confirm(task_name=self.type, token=self.recovery.token)
+                capture.add_receipt(task_name=self.type, token=self.recovery.token)
             elif outcome.state == states.SUCCESS and is_redelivered(self.message):
-                connector.report_success(str(self.id))
+                capture.add_success(str(self.id))
 
     def find_warnings(self) -> Iterator[str]:
         payload = self.message.payload  # Celery decoded and cached this on arrival.
@@ -291,18 +291,19 @@ def _keeps_rejected(message: Message) -> bool:
 
 
 class CapturingConsumer(Consumer):  # type: ignore[misc]
-    """Captures the messages that never become a request, before Celery discards them, and runs the importer."""
+    """Captures the messages that never become a request, before Celery discards them, and runs the reporter."""
 
-    connector: CeleryConnector
-    importer: SpoolImporter | None = None
+    capture: Capture
+    dashboard: Dashboard
+    reporter: Reporter | None = None
     queues: Sequence[Any] = ()
 
     def on_ready(self) -> None:
-        if self.importer is None:  # Celery also calls this after reconnecting.
-            with suppress(OSError):  # The importer reports this.
-                self.connector.spool.prepare_directory()
-            self.importer = SpoolImporter(self.connector)
-            self.importer.start()
+        if self.reporter is None:  # Celery also calls this after reconnecting.
+            with suppress(OSError):  # The reporter reports this.
+                self.capture.spool.prepare_directory()
+            self.reporter = Reporter(self.capture, self.dashboard, self.app, self.hostname, self.get_queues)
+            self.reporter.start()
         super().on_ready()
 
     def shutdown(self) -> None:
@@ -314,8 +315,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
                 self.pool.executor.shutdown()  # Python lets running threads finish before it exits.
             for request in list(CapturingRequest.running):
                 request.interrupt()
-            if self.importer:
-                self.importer.stop()
+            if self.reporter:
+                self.reporter.stop()
 
     def update_strategies(self) -> None:
         CapturingRequest.consumer = self
@@ -323,13 +324,12 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             if not self.is_excluded(name):
                 task.Request = _extend(task.Request, CapturingRequest)
                 if task.Strategy != Task.Strategy:
-                    self.connector.tasks_with_own_strategy.add(name)
+                    self.capture.tasks_with_own_strategy.add(name)
         super().update_strategies()
 
     def is_excluded(self, task_name: str) -> bool:
-        """Return True for our own tasks too. A project's task can have a name that begins with "queues"."""
-        task = self.app.tasks.get(task_name)
-        return self.connector.is_excluded(task_name) or (task is not None and task.__module__.startswith("queues."))
+        """Return True for the tasks of our queues too. A project can have its own package with that name."""
+        return self.capture.is_excluded(task_name) or getattr(self.app.tasks.get(task_name), "is_queues_task", False)
 
     def get_queues(self) -> Sequence[Any]:
         """Return the queues that this worker consumes, or consumed last if it is reconnecting or shutting down."""
@@ -339,22 +339,22 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
-        self.capture(message, NotRegistered(str(exc.args[0])), decoded, reason=FailureReason.UNKNOWN)
+        self.record(message, NotRegistered(str(exc.args[0])), decoded, reason=FailureReason.UNKNOWN)
         super().on_unknown_task(body, message, exc)
 
     def on_unknown_message(self, body: Any, message: Message) -> None:
-        self.capture(message, ValueError("The message is not a Celery task."))
+        self.record(message, ValueError("The message is not a Celery task."))
         super().on_unknown_message(body, message)
 
     def on_invalid_task(self, body: Any, message: Message, exc: Exception) -> None:
-        self.capture(message, exc, body)
+        self.record(message, exc, body)
         super().on_invalid_task(body, message, exc)
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        self.capture(message, exc, is_rejected=False)
+        self.record(message, exc, is_rejected=False)
         super().on_decode_error(message, exc)
 
-    def capture(
+    def record(
         self,
         message: Message,
         error: Exception,
@@ -368,7 +368,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
             if not self.is_excluded(task_name):
-                self.connector.capture(
+                self.capture.add_failure(
                     message,
                     attribution(error),
                     reason=reason,

@@ -5,8 +5,6 @@ from functools import cache
 from celery import Celery
 from kombu.connection import Connection
 
-from queues.conf import conf
-
 _PREFIX_OPTIONS = ("region", "master_name", "global_keyprefix", "queue_name_prefix")
 """Transport options that separate the queues of apps with the same broker URL."""
 _TIMEOUT_OPTIONS = ("read_timeout", "write_timeout", "socket_timeout", "socket_connect_timeout")  # AMQP, then Redis.
@@ -23,9 +21,8 @@ def get_broker_addresses(app: Celery) -> list[str]:
     return [*_list_addresses(app.connection_for_write()), *_list_addresses(app.connection_for_read())]
 
 
-def connect_for_recovery(app: Celery) -> Connection:
-    """Return an unopened connection with the app's TLS settings, key prefix and priority steps, and with timeouts."""
-    timeout = conf().transport_timeout_seconds
+def connect_for_recovery(app: Celery, timeout: float) -> Connection:
+    """Return an unopened connection with the app's TLS settings, key prefix and priority steps."""
     options = {"confirm_publish": True, **dict.fromkeys(_TIMEOUT_OPTIONS, timeout)}
     connection: Connection = app.connection_for_write(connect_timeout=timeout, transport_options=options)
     return connection

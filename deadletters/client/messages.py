@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from kombu.entity import Queue
 from kombu.message import Message
 
-from deadletters.connectors.base import TOKEN_HEADER
+from deadletters.common.tokens import TOKEN_HEADER
 
 RECOVERED_TASK_HEADER = "deadletters-task-id"
 """The ID of the task that a token belongs to. A task can copy its headers, including the token, to other tasks."""
@@ -15,6 +15,8 @@ REPLACEMENT_HEADER = "deadletters-replacement-id"
 """The ID of a task that carries the token because a recovered task has replaced itself, with it or its workflow."""
 ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
+ORIGINAL_PROPERTY = "deadletters"
+"""The key, among a letter's properties, of the facts about its message that are neither headers nor properties."""
 
 ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
 """Celery logs these headers. They repeat the arguments as truncated text, in which secrets cannot be masked reliably,
@@ -79,8 +81,8 @@ def get_routing(message: Message) -> dict[str, str]:
     return {"exchange": exchange, "routing_key": key}
 
 
-def find_queue(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> str | None:
-    """Return which of a worker's queues a message came from, or None if that is ambiguous.
+def find_queues(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> list[str]:
+    """Return the names of those of a worker's queues from which a message may have come.
 
     Brokers report only the routing. A broadcast on Redis passes through no queue at all.
     """
@@ -93,10 +95,14 @@ def find_queue(message: Message, queues: Sequence[Queue], *, is_amqp: bool) -> s
     else:
         bound = list_bindings(queues, exchange)
         if not is_amqp and any(binding.exchange.type == "fanout" for _, binding in bound):
-            return None
-        matches = [queue for queue, binding in bound if _matches(binding, key)] or [queue for queue, _ in bound]
-    names = {str(queue.name) for queue in matches or queues}
-    return names.pop() if len(names) == 1 else None
+            return []
+        matches = route(queues, exchange, key) or [queue for queue, _ in bound]
+    return sorted({str(queue.name) for queue in matches or queues})
+
+
+def route(queues: Iterable[Queue], exchange: str | None, key: str) -> list[Queue]:
+    """Return those of the queues to which an exchange sends a routing key."""
+    return [queue for queue, binding in list_bindings(queues, exchange) if _matches(binding, key)]
 
 
 def list_bindings(queues: Iterable[Queue], exchange: str | None) -> list[tuple[Queue, Any]]:

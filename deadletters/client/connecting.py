@@ -1,0 +1,94 @@
+"""Turn on capture for the workers of a Celery app."""
+
+import logging
+import os
+import tempfile
+from collections.abc import Callable
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from celery import Celery, signals
+
+from deadletters.client.brokers import describe_broker
+from deadletters.client.capture import Capture, Options
+from deadletters.client.spool import Spool
+from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
+
+log = logging.getLogger(__package__)
+
+_installers: WeakKeyDictionary[Celery, Callable[[Any], None]] = WeakKeyDictionary()
+
+
+def connect(
+    app: Celery,
+    *,
+    url: str | None = None,
+    token: str | None = None,
+    build: str | None = None,
+    spool_dir: str | Path | None = None,
+    ca_file: str | Path | None = None,
+    **options: Any,
+) -> None:
+    """Make the app's workers report their failed tasks to a dashboard, and publish the tasks that are recovered there.
+
+    It does nothing until a worker starts, so a web process can call it too. The worker then reads each argument that
+    is None from the environment. If it finds neither a URL nor a token, it logs a warning and captures nothing.
+
+    Args:
+        app: The Celery app.
+        url: The address of the dashboard or of its API. Defaults to DEADLETTERS_URL.
+        token: The source's token, from the Sources page. Defaults to DEADLETTERS_TOKEN.
+        build: The version of the application, such as a commit. Defaults to DEADLETTERS_BUILD.
+        spool_dir: A local directory that outlives the worker. Defaults to DEADLETTERS_SPOOL_DIR, or a temporary one.
+        ca_file: The authorities to trust, in PEM format. Defaults to DEADLETTERS_CA_FILE, or those of the system.
+        **options: `exclude`, `shutdown_seconds`, `broker_aliases` and `max_spool_bytes`, as for the Celery connector.
+
+    Raises:
+        TypeError: `app` is not a Celery app, or an option is unknown.
+        ValueError: An option is invalid.
+    """
+    if not isinstance(app, Celery):
+        raise TypeError(f"connect() takes the Celery app, not {type(app).__name__}.")
+    checked = Options(**options)
+    arguments = {"URL": url, "TOKEN": token, "BUILD": build, "SPOOL_DIR": spool_dir, "CA_FILE": ca_file}
+
+    def install(worker: Any) -> None:
+        values = {name: str(value or os.getenv(f"DEADLETTERS_{name}", "")).strip() for name, value in arguments.items()}
+        _install(worker, values, checked)
+
+    _installers[app] = install
+    signals.worker_init.connect(_on_worker_init)
+
+
+def is_connected(app: Celery) -> bool:
+    """Return True if `connect()` has been called for the app."""
+    return app in _installers
+
+
+def _on_worker_init(sender: Any, **_: Any) -> None:
+    if install := _installers.get(sender.app):
+        install(sender)
+
+
+def _install(controller: Any, values: dict[str, str], options: Options) -> None:
+    if not values["URL"] and not values["TOKEN"]:
+        signals.worker_ready.connect(_warn_about_missing_settings)  # Logging has not been set up yet.
+        return
+    from deadletters.client import remote, worker  # Importing `worker` connects signal receivers.
+
+    app = controller.app
+    key = sha256(ascii([app.main, describe_broker(app)]).encode()).hexdigest()[:16]
+    root = Path(values["SPOOL_DIR"] or Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{key}")).absolute()
+    # Services that share a directory must not send each other's records.
+    source = SOURCE_TOKEN_PATTERN.fullmatch(values["TOKEN"])
+    capture = Capture(root / source["source"] if source else root, values["BUILD"], options)
+    if source:
+        capture.spool.take_over(Spool(root, options.max_spool_bytes))  # Written while the token was malformed.
+    api = remote.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None)
+    worker.install(controller, capture, remote.RemoteDashboard(api, capture, app))
+
+
+def _warn_about_missing_settings(**_: Any) -> None:
+    log.warning("Failed tasks are not captured, because DEADLETTERS_URL and DEADLETTERS_TOKEN are not set.")

@@ -1,0 +1,174 @@
+"""The thread that talks to the dashboard, so that tasks never wait for it."""
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, Protocol
+from uuid import uuid4
+
+from celery import Celery
+from kombu.entity import Queue
+
+from deadletters.client.brokers import describe_broker, get_broker_addresses
+from deadletters.client.capture import Capture
+from deadletters.client.recoveries import list_own_destinations
+
+log = logging.getLogger(__package__)
+
+POLL_SECONDS = 0.5
+MIN_POLL_SECONDS = 0.05
+"""Lets the outcomes of recoveries gather into a batch."""
+HEARTBEAT_SECONDS = 20
+RETRY_SECONDS = 5
+MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS = 60, 3600
+"""Refused records are offered again at growing intervals, because the dashboard may have been fixed or upgraded."""
+
+Status = dict[str, Any]
+"""The content of a heartbeat, as `docs/reference/protocol.md` describes it."""
+
+
+class DashboardError(Exception):
+    """The dashboard cannot be used at the moment. The message says what to check.
+
+    Attributes:
+        retry_seconds: How long to wait before the next attempt.
+        is_permanent: Waiting is unlikely to help, so a worker that is shutting down does not wait.
+    """
+
+    def __init__(self, message: str, *, retry_seconds: float = RETRY_SECONDS, is_permanent: bool = False) -> None:
+        super().__init__(message)
+        self.retry_seconds, self.is_permanent = retry_seconds, is_permanent
+
+
+class DashboardBusy(DashboardError):
+    """The dashboard works, but has asked this source to slow down."""
+
+
+class Dashboard(Protocol):
+    """Where a worker's records go: a database, or an HTTP API. The methods raise `DashboardError`."""
+
+    def send_heartbeat(self, status: Status) -> None: ...
+
+    def send_records(self, status: Status, seconds: float) -> bool:
+        """Send the waiting records, stopping after the batch in which `seconds` pass. Return True if it sent all."""
+
+    def recover(self, status: Status, queues: Sequence[Queue]) -> float:
+        """Publish the recoveries that are waiting for a worker. Return the seconds until there may be more."""
+
+
+class Reporter(threading.Thread):
+    """Sends a worker's heartbeats and records, from when the worker is ready until it has shut down."""
+
+    def __init__(
+        self,
+        capture: Capture,
+        dashboard: Dashboard,
+        app: Celery,
+        hostname: str,
+        get_queues: Callable[[], Sequence[Queue]],
+    ) -> None:
+        super().__init__(name="deadletters-reporter", daemon=True)
+        self.capture, self.spool, self.dashboard = capture, capture.spool, dashboard
+        self.app, self.hostname, self.get_queues = app, hostname, get_queues
+        self.worker_id = str(uuid4())
+        self.stopping = threading.Event()
+        self.problems: dict[str, None] = {}
+        """The errors since everything last worked, in order. Each is logged once."""
+        self.status: Status = {}
+        self.next_heartbeat = self.next_offer = self.next_recovery = 0.0
+        self.refused_seconds = MIN_REFUSED_SECONDS
+
+    def stop(self) -> None:
+        """Keep trying until the records so far are sent, for at most `shutdown_seconds`."""
+        spool, seconds = self.spool, self.capture.options.shutdown_seconds
+        self.stopping.set()
+        self.capture.wakeup.set()
+        self.join(min(2, seconds))
+        if self.is_alive() and spool.has_records():
+            # A container's supervisor may not wait for the second message.
+            log.warning("The shutdown waits for up to %g seconds to send the spool %s.", seconds, spool.directory)
+            self.join(max(seconds - 2, 0))
+        spool.sync()
+        spool.measure(force=True)
+        if count := spool.waiting_count + spool.refused_count:
+            message = "%d records were not sent. %d of them are lost, and the others remain in %s for the next worker."
+            log.error(message, count, spool.count_unwritten(), spool.directory)
+
+    def run(self) -> None:
+        for warning in self.capture.find_warnings():  # The Sources page may be unreachable.
+            log.warning(warning)
+        while True:
+            is_last_pass = self.stopping.is_set()
+            self.capture.wakeup.clear()
+            try:
+                if self.communicate(is_last_pass=is_last_pass):
+                    return
+            except Exception as error:
+                problem = self.handle_error(error)
+                if not is_last_pass:
+                    self.stopping.wait(problem.retry_seconds)
+                elif self.spool.has_records() and not problem.is_permanent:
+                    time.sleep(POLL_SECONDS)
+                else:
+                    return
+            else:
+                if self.problems:
+                    log.warning("Reporting to the dashboard works again.")
+                    self.problems, self.next_heartbeat = {}, 0
+                if self.capture.wakeup.wait(min(POLL_SECONDS, max(self.next_recovery - time.monotonic(), 0))):
+                    time.sleep(MIN_POLL_SECONDS)
+
+    def communicate(self, *, is_last_pass: bool) -> bool:
+        """Send whatever is due. Return True once the dashboard knows that the worker has stopped."""
+        now = time.monotonic()
+        if now >= self.next_heartbeat or self.problems:
+            self.send_heartbeat()
+        if now >= self.next_offer:
+            self.spool.offer_refused_again()
+            self.next_offer = now + self.refused_seconds
+            self.refused_seconds = min(2 * self.refused_seconds, MAX_REFUSED_SECONDS)
+        if self.spool.has_records():
+            if not self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2):
+                # The acknowledgements of new recoveries would have to wait behind the rest.
+                self.capture.wakeup.set()
+                return False
+            self.next_recovery = min(self.next_recovery, now + POLL_SECONDS)
+        counts = {"spooled": 0, "refused": self.spool.refused_count, "dropped": self.spool.count_dropped()}
+        if not counts.items() <= self.status.items():
+            self.next_heartbeat = min(self.next_heartbeat, now + 1)
+        if is_last_pass:
+            self.send_heartbeat(is_stopped=True)
+        elif time.monotonic() >= self.next_recovery:
+            self.next_recovery = self.dashboard.recover(self.status, self.get_queues()) + time.monotonic()
+        return is_last_pass
+
+    def send_heartbeat(self, *, is_stopped: bool = False) -> None:
+        self.spool.measure(force=is_stopped)
+        is_amqp = describe_broker(self.app).startswith("amqp")
+        self.status = {
+            "worker_id": self.worker_id,
+            "name": self.hostname,
+            "build": self.capture.build,
+            "destinations": list(list_own_destinations(self.get_queues(), is_amqp=is_amqp)),
+            "brokers": list(dict.fromkeys([*get_broker_addresses(self.app), *self.capture.options.broker_aliases])),
+            "spooled": self.spool.waiting_count,
+            "refused": self.spool.refused_count,
+            "dropped": self.spool.count_dropped(),
+            "warnings": [*self.capture.find_warnings(), *list(self.problems)[-1:]],
+            "is_stopped": is_stopped,
+        }
+        self.dashboard.send_heartbeat(self.status)
+        self.spool.mark_dropped_as_reported()
+        self.next_heartbeat = time.monotonic() + HEARTBEAT_SECONDS
+
+    def handle_error(self, error: Exception) -> DashboardError:
+        """Log an error unless it has been logged before, and prepare the records for a wait."""
+        problem = error if isinstance(error, DashboardError) else DashboardError(f"Reporting has failed: {error!r}")
+        if not isinstance(problem, DashboardBusy) and str(problem) not in self.problems:
+            log.error("%s Failures wait in %s.", problem, self.spool.directory, exc_info=problem is not error)
+            self.problems = dict.fromkeys([*self.problems, str(problem)][-10:])
+        with suppress(OSError):
+            self.spool.sync()
+        return problem

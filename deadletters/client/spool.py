@@ -1,0 +1,256 @@
+"""A local directory that holds a worker's records until the dashboard has stored them."""
+
+import json
+import logging
+import os
+import tempfile
+import time
+from base64 import b64encode
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from deadletters.common.failures.reasons import FailureReason
+
+log = logging.getLogger(__package__)
+
+Record = dict[str, Any]
+"""A JSON object, as `docs/reference/protocol.md` describes it."""
+
+BATCH_SIZE = 500
+BATCH_BYTES = 1_000_000
+"""Below the default limit of nginx. A larger record is a batch of its own."""
+MAX_UNWRITTEN_BYTES = 64 * 2**20
+RESERVE = 1.1
+"""The share of the limit that records other than failures may fill. They are small, and end recoveries."""
+ABANDONED_SECONDS = 600
+"""A temporary file of this age belongs to a process that was killed before it could rename the file."""
+
+_WAITING, _REFUSED, _INCOMPLETE = ".json", ".refused", ".tmp"
+_DROPPED = "dropped"
+"""A file with one byte for each lost record that has not been reported yet."""
+_TEMPORARY_DIRECTORIES = ("/tmp", "/dev/shm", "/run")  # noqa: S108 - only compared
+_CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
+
+
+class Spool:
+    """One file per record, named by time. Any number of processes can write and read at once.
+
+    Attributes:
+        max_bytes: The limit for all records. Workers that share the directory can exceed it until they next `measure`.
+        waiting_count, refused_count: The numbers of records. Only `measure` makes them exact.
+    """
+
+    def __init__(self, directory: Path, max_bytes: int) -> None:
+        self.directory = directory
+        self.max_bytes = max_bytes
+        self.waiting_count = self.refused_count = 0
+        self._size = self._dropped_count = 0
+        self._next_measurement = 0.0
+        self._unsynced: set[str] = set()
+        self._unwritten: dict[str, bytes] = {}
+        self._unwritten_refused: set[str] = set()
+
+    def add(self, record: Record, *, sync: bool = False) -> None:
+        """Store a record, in memory if the disk cannot be written. If there is no room, log and count its loss.
+
+        The record outlives the process. With `sync`, it also outlives a power cut. Otherwise it is about to be sent,
+        and waiting for the disk would hold up the whole worker.
+        """
+        name, content = f"{time.time_ns()}-{uuid4().hex}", json.dumps(record).encode()
+        limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
+        if self._size + len(content) > limit:
+            self.measure()
+        if self._size + len(content) > limit:
+            self._drop(record, f"the spool has reached max_spool_bytes ({self.max_bytes:,})")
+            return
+        temporary = self.directory / (name + _INCOMPLETE)
+        try:
+            self.prepare_directory()
+            with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
+                file.write(content)
+                if sync:
+                    file.flush()
+                    os.fsync(file.fileno())
+            temporary.rename(temporary.with_suffix(_WAITING))  # If a power cut undoes this, the file is sent later.
+            if not sync:
+                self._unsynced.add(name)
+        except OSError as error:
+            with suppress(OSError):
+                temporary.unlink()
+            if sum(map(len, self._unwritten.copy().values())) >= MAX_UNWRITTEN_BYTES:
+                self._drop(record, f"the spool cannot be written ({error})")
+                return
+            self._unwritten[name] = content
+            log.error("A record is kept only in memory, because the spool cannot be written: %s", error)
+        self._size += len(content)
+
+    def _drop(self, record: Record, reason: str) -> None:
+        log.error("The %s of %s[%s] is lost, because %s.", record["kind"], record.get("type"), record.get("id"), reason)
+        try:
+            self.prepare_directory()
+            with (self.directory / _DROPPED).open("ab") as file:
+                file.write(b".")
+        except OSError:
+            self._dropped_count += 1
+
+    def count_dropped(self) -> int:
+        """Return the number of records that this worker has lost, or that an earlier one lost and could not report."""
+        with suppress(OSError):
+            return self._dropped_count + (self.directory / _DROPPED).stat().st_size
+        return self._dropped_count
+
+    def mark_dropped_as_reported(self) -> None:
+        """Keep counting the lost records in this process, but not in the next."""
+        with suppress(OSError):
+            path = (self.directory / _DROPPED).rename(self.directory / uuid4().hex)
+            self._dropped_count += path.stat().st_size
+            path.unlink()
+
+    def measure(self, *, force: bool = False) -> None:
+        """Update the size and the counts. Unless forced, measuring a large spool takes at most 1% of the time."""
+        if (started := time.monotonic()) < self._next_measurement and not force:
+            return
+        unwritten = self._unwritten.copy()
+        size, counts = sum(map(len, unwritten.values())), Counter[str]()
+        for entry in self._scan(_WAITING, _REFUSED):
+            with suppress(OSError):
+                size += entry.stat().st_size
+                counts[entry.name[entry.name.rindex(".") :]] += 1
+        self._size = size
+        self.refused_count = counts[_REFUSED] + len(self._unwritten_refused)
+        self.waiting_count = counts.total() + len(unwritten) - self.refused_count
+        if counts.total() > BATCH_SIZE:
+            self._next_measurement = started + 100 * (time.monotonic() - started)
+
+    def sync(self) -> None:
+        """Force the records that this process has added to the disk, because they are going to wait."""
+        while self._unsynced:
+            with suppress(OSError), (self.directory / (self._unsynced.pop() + _WAITING)).open("rb") as file:
+                os.fsync(file.fileno())
+
+    def has_records(self) -> bool:
+        """Return True if any records are waiting."""
+        return bool(self._unwritten.copy().keys() - self._unwritten_refused or any(self._scan(_WAITING)))
+
+    def count_unwritten(self) -> int:
+        """Return the number of records that only this process has, in its memory."""
+        return len(self._unwritten)
+
+    def is_temporary(self) -> bool:
+        """Return True if a restart of the host, or the replacement of its container, would delete the directory."""
+        directory = self.directory.resolve()
+        mount = next(path for path in (directory, *directory.parents) if os.path.ismount(path))
+        for temporary in {Path(path).resolve() for path in (tempfile.gettempdir(), *_TEMPORARY_DIRECTORIES)}:
+            if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):  # Not a volume inside it.
+                return True
+        is_container = "KUBERNETES_SERVICE_HOST" in os.environ or any(map(os.path.exists, _CONTAINER_MARKERS))
+        return is_container and mount == Path(mount.root)
+
+    def read_batches(self) -> Iterator[list[Record]]:
+        """Yield the waiting records, oldest first. Raises OSError if the directory is unusable."""
+        unwritten = self._unwritten.copy().items()
+        yield from _group((name, content) for name, content in unwritten if name not in self._unwritten_refused)
+        self.prepare_directory()
+        yield from _group(self._read_files())
+
+    def _read_files(self) -> Iterator[tuple[str, bytes]]:
+        cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
+        filenames = sorted(os.listdir(self.directory))  # noqa: PTH208 - a spool can have many files
+        # Another worker on this host may have sent some of them.
+        self._unsynced.difference_update(self._unsynced.copy() - {name.partition(".")[0] for name in filenames})
+        for filename in filenames:
+            if filename.endswith(_WAITING) or (filename.endswith(_INCOMPLETE) and filename < cutoff):
+                try:
+                    content = (self.directory / filename).read_bytes()
+                except FileNotFoundError:
+                    continue
+                yield filename.rpartition(".")[0], content
+
+    def remove(self, records: Iterable[Record]) -> None:
+        """Delete records that the dashboard has stored."""
+        for name in (record["record_id"] for record in records):
+            self._unsynced.discard(name)
+            if content := self._unwritten.pop(name, None):
+                self._size -= len(content)
+                continue
+            for suffix in (_WAITING, _INCOMPLETE):
+                with suppress(FileNotFoundError):
+                    self._size -= (path := self.directory / (name + suffix)).stat().st_size
+                    path.unlink()
+                    break
+
+    def set_aside(self, record: Record) -> None:
+        """Keep a record that the dashboard has refused out of the batches, until `offer_refused_again`."""
+        self.refused_count += 1
+        if (name := record["record_id"]) in self._unwritten:
+            self._unwritten_refused.add(name)
+            return
+        for suffix in (_WAITING, _INCOMPLETE):
+            with suppress(FileNotFoundError):
+                path = (self.directory / (name + suffix)).rename(self.directory / (name + _REFUSED))
+                with path.open("rb") as file:
+                    os.fsync(file.fileno())
+
+    def offer_refused_again(self) -> None:
+        self.refused_count = 0
+        self._unwritten_refused.clear()
+        for entry in list(self._scan(_REFUSED)):
+            with suppress(OSError):
+                Path(entry).rename(Path(entry).with_suffix(_WAITING))
+
+    def take_over(self, other: "Spool") -> None:
+        """Move the files of another spool into this one."""
+        for entry in list(other._scan(_WAITING, _REFUSED, _DROPPED)):
+            with suppress(OSError):
+                other.prepare_directory()
+                self.prepare_directory()
+                if entry.is_file():
+                    Path(entry).rename(self.directory / entry.name)
+
+    def _scan(self, *suffixes: str) -> Iterator[os.DirEntry[str]]:
+        with suppress(OSError), os.scandir(self.directory) as entries:
+            yield from (entry for entry in entries if entry.name.endswith(suffixes))
+
+    def prepare_directory(self) -> None:
+        """Create the directory. Raises OSError if that fails, or if it belongs to another user."""
+        if not self.directory.is_dir():
+            self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self.directory.mkdir(mode=0o700, exist_ok=True)
+        # The default location is in the temporary directory, where another user could plant tasks or read arguments.
+        if self.directory.stat().st_uid not in (os.geteuid(), 0):
+            raise PermissionError(f"{self.directory} belongs to another user")
+
+
+def describe_damaged(name: str, content: bytes) -> Record:
+    """Return a failure that holds the bytes of a record that cannot be read."""
+    return {
+        "record_id": name,
+        "kind": "failure",
+        "type": "unknown",
+        "body_base64": b64encode(content).decode(),
+        "error": "A file in the Celery spool is damaged.",
+        "reason": FailureReason.SERIALIZATION_ERROR.value,
+    }
+
+
+def _group(contents: Iterable[tuple[str, bytes]]) -> Iterator[list[Record]]:
+    """Parse records and divide them into batches. The name of each is its ID, which makes it safe to send twice."""
+    batch: list[Record] = []
+    size = 0
+    for name, content in contents:
+        length = len(content) + 100  # With its ID.
+        if batch and (len(batch) == BATCH_SIZE or size + length > BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        try:
+            batch.append({**json.loads(content), "record_id": name})
+        except (ValueError, TypeError, RecursionError):
+            batch.append(describe_damaged(name, content))
+        size += length
+    if batch:
+        yield batch

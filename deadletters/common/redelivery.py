@@ -1,0 +1,50 @@
+"""A message on its way back to the system in which it failed."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import UUID
+
+_FAILURE_PREFIXES = (
+    "x-first-death-",
+    "x-last-death-",
+    "MT-Fault-",
+    "NServiceBus.ExceptionInfo.",
+    "NServiceBus.Retries",
+)
+_FAILURE_HEADERS = {
+    *("x-death", "x-delivery-count", "x-acquired-count", "MT-Reason", "MT-Redelivery-Count"),
+    *("NServiceBus.FailedQ", "NServiceBus.TimeOfFailure"),
+    *("x-exception-message", "x-exception-stacktrace", "x-original-exchange", "x-original-routingKey"),
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Redelivery:
+    """A letter to send back to its source. Most attributes have the values of its `ImportedMessage`.
+
+    Attributes:
+        id: Identifies this recovery. It stays the same if sending is retried.
+        token: Send it with the message if the source allows that, normally in the `TOKEN_HEADER` header.
+        body: The original bytes, or the edited payload.
+        is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
+    """
+
+    id: UUID
+    token: str = field(repr=False)
+    type: str
+    destination: str
+    identity: str | None
+    body: bytes
+    headers: Mapping[str, Any]
+    properties: Mapping[str, Any]
+    is_edited: bool
+
+
+def remove_failure_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the headers without the record of earlier failures, so that consumers start counting retries afresh."""
+    return {
+        name: value
+        for name, value in headers.items()
+        if name not in _FAILURE_HEADERS and not str(name).startswith(_FAILURE_PREFIXES)
+    }

@@ -1,0 +1,141 @@
+"""Capture the failed tasks of workers that have the dashboard's database. See `docs/how-to/celery.md`.
+
+The code that runs in the worker is that of `deadletters.client`. Only the way to the dashboard differs.
+"""
+
+import json
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+from celery import current_app
+from django.db import DEFAULT_DB_ALIAS, Error, connections
+from kombu.entity import Queue
+
+from deadletters.client import recoveries
+from deadletters.client.brokers import connect_for_recovery, get_broker_addresses
+from deadletters.client.capture import Capture, Options, encode_body
+from deadletters.client.messages import Recovery
+from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
+from deadletters.client.spool import Record, describe_damaged
+from deadletters.common import typed_json
+from deadletters.common.exceptions import Unpublishable
+from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Redelivery
+from deadletters.connectors.heartbeats import save_heartbeat
+from deadletters.connectors.importer import run_import
+from deadletters.connectors.records import parse_record
+from queues.conf import conf
+from queues.core.outcomes import Terminal
+from queues.core.redaction import mask_and_truncate
+from queues.transports.kombu import borrow_publisher
+
+
+class CeleryConnector(Connector):
+    """Captures the failed tasks of every Celery worker that runs with these Django settings.
+
+    Args:
+        name: The key in the CONNECTORS setting.
+        spool_dir: A local directory that outlives the worker. Defaults to `spool-NAME` in JOURNAL_DIR.
+        **options: See `deadletters.client.capture.Options`.
+    """
+
+    label = "Celery"
+    sends_receipts = True
+    imports_exclusively = False  # Each host has its own spool.
+    runs_in_consumers = True
+
+    def __init__(self, name: str, *, spool_dir: str | Path | None = None, **options: Any) -> None:
+        super().__init__(name)
+        directory = Path(spool_dir or conf().journal_dir / f"spool-{name}")
+        self.capture = Capture(directory, conf().generation, Options(**options))
+
+    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
+        try:
+            for batch in self.capture.spool.read_batches():
+                records = list(map(_parse, batch))
+                yield Batch(
+                    messages=[record for record in records if isinstance(record, ImportedMessage)],
+                    receipts=[record for record in records if isinstance(record, Receipt)],
+                    successes=[record for record in records if isinstance(record, str)],
+                    acknowledge=partial(self.capture.spool.remove, batch),
+                )
+        except OSError as error:
+            raise ConnectorError(
+                f"The spool directory cannot be used. Check the spool_dir option. ({error})"
+            ) from error
+
+    def redeliver(self, message: Redelivery) -> None:
+        addresses = get_broker_addresses(current_app)
+        connect = partial(connect_for_recovery, current_app, conf().transport_timeout_seconds)
+        try:
+            recoveries.check_broker(message, [*addresses, *self.capture.options.broker_aliases])
+            with borrow_publisher(("celery", *addresses), connect) as publisher:
+                recoveries.publish(message, [recoveries.get_route(message, current_app)], publisher)
+        except Unpublishable as error:
+            raise Terminal(str(error)) from error
+
+
+class LocalDashboard:
+    """Writes a worker's heartbeats and records to the database. See `deadletters.client.reporter.Dashboard`."""
+
+    def __init__(self, connector: CeleryConnector) -> None:
+        self.connector = connector
+
+    def send_heartbeat(self, status: Status) -> None:
+        with _use_database():
+            save_heartbeat(self.connector.name, **status | {"worker_id": UUID(status["worker_id"])})
+
+    def send_records(self, _status: Status, seconds: float) -> bool:
+        with _use_database():
+            return not run_import(self.connector, seconds=seconds).has_more
+
+    def recover(self, _status: Status, _queues: Sequence[Queue]) -> float:
+        """Do nothing. The outbox publishes recoveries, which also wakes workers that are scaled to zero."""
+        return HEARTBEAT_SECONDS
+
+
+@contextmanager
+def _use_database() -> Iterator[None]:
+    # This process forks the pool's processes, which must inherit neither a connection nor a connection pool.
+    connection = connections[DEFAULT_DB_ALIAS]
+    options = {name: value for name, value in connection.settings_dict["OPTIONS"].items() if name != "pool"}
+    connection.settings_dict = {**connection.settings_dict, "OPTIONS": {"connect_timeout": 10, **options}}
+    try:
+        yield
+    except (ConnectorError, Error) as error:
+        raise DashboardError(f"The spool cannot be imported: {mask_and_truncate(str(error), 500)}") from error
+    finally:
+        with suppress(Error):
+            connection.close()
+
+
+def _parse(record: Record) -> ImportedMessage | Receipt | str:
+    try:
+        return parse_record(record if "kind" in record else _upgrade(record))
+    except (ValueError, TypeError, KeyError):
+        return parse_record(describe_damaged(record["record_id"], json.dumps(record).encode()))
+
+
+def _upgrade(record: Record) -> Record:
+    """Convert a record that was left in the spool by a version without the client."""
+    old = typed_json.decode(record)
+    if "success" in old:
+        return {**record, "kind": "success", "id": old["success"]}
+    if "receipt" in old:
+        return {**record, "kind": "receipt", "token": old["receipt"], "succeeded_at": old["succeeded_at"].isoformat()}
+    recovery = Recovery.from_headers(old["headers"], old["identity"])
+    return {
+        **{name: value for name, value in old.items() if name != "body"},
+        **(old["error_structure"] or {}),
+        **encode_body(old["body"]),
+        "kind": "failure",
+        "id": recovery.task_id if recovery else old["identity"],
+        "token": recovery and recovery.token,
+        "headers": record["headers"],
+        "properties": record["properties"],
+        "failed_at": old["failed_at"].isoformat(),
+        "worker": old["imported_from"],
+    }

@@ -1,0 +1,88 @@
+"""The bounds and the durability of a worker's spool."""
+
+import json
+import os
+
+import pytest
+
+from deadletters.client.spool import BATCH_BYTES, BATCH_SIZE, Spool
+
+
+def build_failure(number, size=100):
+    return {"kind": "failure", "type": "charge", "id": str(number), "body": "x" * size}
+
+
+def list_ids(spool):
+    return [record.get("id") for batch in spool.read_batches() for record in batch]
+
+
+@pytest.fixture(params=["disk", "memory"])
+def directory(request, tmp_path):
+    (tmp_path / "file").touch()
+    return tmp_path / ("spool" if request.param == "disk" else "file/spool")
+
+
+def test_a_full_spool_keeps_the_oldest_failures_and_logs_and_counts_the_others(tmp_path, caplog):
+    spool = Spool(tmp_path, 3 * len(json.dumps(build_failure(0, 1000))))
+
+    for number in range(5):
+        spool.add(build_failure(number, 1000))
+    spool.add({"kind": "receipt", "token": "t"})
+
+    assert (list_ids(spool), spool.count_dropped()) == (["0", "1", "2", None], 2)
+    assert ["charge[3]" in caplog.messages[0], "charge[4]" in caplog.messages[1]] == [True, True]
+
+
+def test_a_full_spool_has_room_again_once_another_worker_has_sent_it(tmp_path):
+    spool, other = Spool(tmp_path, 200), Spool(tmp_path, 200)
+    spool.add(build_failure(0))
+    other.remove(*other.read_batches())
+
+    spool.add(build_failure(1))
+
+    assert (list_ids(spool), spool.count_dropped()) == (["1"], 0)
+
+
+def test_losses_are_counted_by_the_next_worker_until_one_has_reported_them(tmp_path):
+    Spool(tmp_path, 1).add(build_failure(0))
+    second = Spool(tmp_path, 1)
+    assert second.count_dropped() == 1
+
+    second.mark_dropped_as_reported()
+
+    assert (second.count_dropped(), Spool(tmp_path, 1).count_dropped()) == (1, 0)
+
+
+def test_batches_are_bounded_and_a_large_record_travels_alone(tmp_path):
+    spool = Spool(tmp_path, 2**30)
+    sizes = [*[1] * (BATCH_SIZE + 1), BATCH_BYTES, *[BATCH_BYTES // 3] * 3]
+    for number, size in enumerate(sizes):
+        spool.add(build_failure(number, size))
+
+    assert [len(batch) for batch in spool.read_batches()] == [BATCH_SIZE, 1, 1, 2, 1]
+
+
+def test_a_refused_record_is_kept_and_does_not_wait_until_it_is_offered_again(directory):
+    spool = Spool(directory, 2**30)
+    spool.add(build_failure(0))
+    (record,) = next(spool.read_batches())
+
+    spool.set_aside(record)
+    spool.measure()
+    assert (spool.has_records(), spool.waiting_count, spool.refused_count) == (False, 0, 1)
+
+    spool.offer_refused_again()
+    assert next(spool.read_batches()) == [record]
+
+
+def test_only_a_record_that_the_broker_is_about_to_forget_waits_for_the_disk(tmp_path, monkeypatch):
+    spool, sizes = Spool(tmp_path, 2**30), []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: sizes.append(os.fstat(descriptor).st_size // 1000))
+
+    spool.add(build_failure(0, 1000))
+    spool.add(build_failure(1, 2000), sync=True)
+    assert sizes == [2]
+
+    spool.sync()
+    spool.sync()
+    assert sizes == [2, 1]
