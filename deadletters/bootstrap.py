@@ -1,8 +1,10 @@
 """Create the default auth groups and recovery policies after `migrate`.
 
-Existing rows are never modified, so changes made by an administrator are preserved.
+Existing rows are not modified, so changes made by an administrator are preserved. The exception is a new permission in
+`NEW_PERMISSIONS`, which is granted once.
 """
 
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from django.apps import AppConfig
@@ -10,14 +12,18 @@ from django.apps import apps as global_apps
 from django.apps.registry import Apps
 from django.db import DEFAULT_DB_ALIAS, router
 
-from deadletters.core.permissions import GROUPS
+from deadletters.core.permissions import GROUPS, MANAGE_SOURCES
 from deadletters.policies.defaults import DEFAULT_POLICIES
 from queues.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")
+NEW_PERMISSIONS = {"0011_remote_sources": MANAGE_SOURCES}
+"""The permissions that a migration introduces. When it is applied, the default groups get those that `GROUPS` lists."""
 
 
-def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **_: Any) -> None:
+def after_migrate(
+    app_config: AppConfig, using: str, apps: Apps = global_apps, plan: Sequence[Any] | None = None, **_: Any
+) -> None:
     """Handle `post_migrate`."""
     from django.contrib.auth.models import Group
 
@@ -26,11 +32,12 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
         create_default_policies(using, apps)
     # A router may keep the groups in another database. They are then created when that database is migrated.
     if using == router.db_for_write(Group) and (has_letters or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
-        create_auth_groups(app_config, using)
+        applied = [step.name for step, is_undone in plan or () if step.app_label == "deadletters" and not is_undone]
+        create_auth_groups(app_config, using, {new for name in applied for new in NEW_PERMISSIONS.get(name, ())})
 
 
-def create_auth_groups(app_config: AppConfig, using: str) -> None:
-    """Create the missing auth groups with their permissions.
+def create_auth_groups(app_config: AppConfig, using: str, new_permissions: Collection[str] = ()) -> None:
+    """Create the missing auth groups with their permissions, and give the others their share of `new_permissions`.
 
     The permissions are created first, because Django's own receiver may run later, depending on INSTALLED_APPS.
     """
@@ -41,13 +48,13 @@ def create_auth_groups(app_config: AppConfig, using: str) -> None:
         create_permissions(app, using=using, verbosity=0)
     for name, permissions in GROUPS.items():
         group, created = Group.objects.using(using).get_or_create(name=name)
-        if created:
+        if granted := [name for name in permissions if created or name in new_permissions]:
             available = Permission.objects.using(using).filter(content_type__app_label__in=APP_LABELS)
             by_name = {
                 f"{permission.content_type.app_label}.{permission.codename}": permission
                 for permission in available.select_related("content_type")
             }
-            group.permissions.set([by_name[name] for name in permissions if name in by_name])
+            group.permissions.add(*(by_name[name] for name in granted if name in by_name))
 
 
 def delete_auth_groups(**_: Any) -> None:

@@ -7,7 +7,7 @@ from celery import shared_task
 from django.dispatch import receiver
 
 from deadletters.alerts.services import check_rules
-from deadletters.connectors import ConnectorError, importer
+from deadletters.connectors import ConnectorError, importer, workers
 from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connector, get_connectors
 from deadletters.core.wakeups import DISPATCHER, SCHEDULER
@@ -51,10 +51,11 @@ def roll_up_counts() -> None:
 
 @shared_task(name="deadletters.cleanup", ignore_result=True)
 def cleanup() -> None:
-    """Delete old trend data, idempotency keys and successes, and age the state of new groups."""
+    """Delete old trend data, idempotency keys, successes and workers, and age the state of new groups."""
     rollup.cleanup()
     IdempotencyKey.objects.expired().delete()
     MessageSuccess.objects.expired().delete()
+    workers.delete_old_workers()
 
 
 @shared_task(name="deadletters.check_alerts", ignore_result=True)

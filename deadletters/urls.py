@@ -102,8 +102,13 @@ urlpatterns = [
         messages.dead_letter,
         name="message_dead_letter",
     ),
-    # Connectors
+    # Sources
     path("sources/", sources.source_list, name="source_list"),
+    path("sources/add", sources.add, name="source_add"),
+    path("sources/<slug:source_name>/", sources.detail, name="source_detail"),
+    path("sources/<slug:source_name>/rotate", sources.rotate, name="source_rotate"),
+    path("sources/<slug:source_name>/revoke", sources.revoke, name="source_revoke"),
+    path("sources/<slug:source_name>/remove", sources.remove, name="source_remove"),
     # Audit log
     path("audit/", audit.action_list, name="audit_list"),
     re_path(r"^audit/export\.(?P<extension>jsonl|csv)$", exports.audit_log, name="audit_export"),

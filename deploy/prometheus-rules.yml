@@ -36,3 +36,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The connector {{ $labels.connector }} has not completed an import for 15 minutes.
+      - alert: DeadlettersSourceSilent
+        expr: max by (source) (deadletters_source_workers) == 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: The source {{ $labels.source }} has had no live worker for 15 minutes.
+      - alert: DeadlettersRecordsDropped
+        expr: max by (source) (deadletters_source_records{state="dropped"}) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: Workers of {{ $labels.source }} have lost records, because their spool was full or not writable.

@@ -8,6 +8,8 @@ from django.db.models import Count, Exists, F, Max, OuterRef, Q, QuerySet, Subqu
 from django.urls import reverse
 
 from deadletters.conf import conf
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -20,6 +22,7 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryRun,
     RecoveryStatus,
+    RemoteSource,
     RunState,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
@@ -29,6 +32,8 @@ from queues.models import ServiceInstance
 MAX_FINDINGS = 1_000
 EVENT_WINDOW = timedelta(hours=24)
 """How far back rules look for events, so that events during a worker outage are still reported."""
+SETUP_TIME = timedelta(hours=1)
+"""The least time that a new source gets to connect its first worker."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,15 +117,25 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 
 def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    cutoff = now - timedelta(minutes=rule.minutes)
+    silence, path = timedelta(minutes=rule.minutes), reverse("deadletters:source_list")
     states = ConnectorState.objects.filter(name__in=list(conf().connectors))
-    for state in states.filter(Q(last_import_at__lt=cutoff) | Q(last_import_at=None, last_error_at__isnull=False)):
-        yield Finding(
-            key=state.name,
-            summary=f"The connector {state.name} is not importing",
-            detail=state.last_error if state.is_failing else "",
-            path=reverse("deadletters:source_list"),
-        )
+    is_silent = Q(last_import_at__lt=now - silence) | Q(last_import_at=None, last_error_at__isnull=False)
+    errors = {state.name: state.last_error if state.is_failing else "" for state in states.filter(is_silent)}
+    added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
+    summaries = summarize_workers()
+    for name, connector in load_all_connectors().items():
+        workers = summaries[name] if has_workers(connector) else None
+        # Nothing records when a connector was added to the settings.
+        is_overdue = added_at.get(name, rule.created_at) < now - max(silence, SETUP_TIME)
+        if name in errors and (errors[name] or not workers):  # Idle workers send heartbeats, but import nothing.
+            yield Finding(key=name, summary=f"The connector {name} is not importing", detail=errors[name], path=path)
+        elif workers and workers.last_seen_at and workers.last_seen_at < now - silence:
+            yield Finding(key=name, summary=f"No worker of {name} has reported for {rule.minutes:,} min", path=path)
+        elif workers and not workers.last_seen_at and is_overdue:
+            yield Finding(key=name, summary=f"No worker of {name} has connected", path=path)
+        if workers and workers.dropped:
+            summary = f"Workers of {name} have lost {workers.dropped:,} records"
+            yield Finding(key=f"{name}:dropped:{workers.last_dropper_id}", summary=summary, path=path)
 
 
 CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {

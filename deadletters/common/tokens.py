@@ -12,7 +12,9 @@ TOKEN_HEADER = "deadletters-token"  # noqa: S105 - a header name
 TOKEN_PATTERN = re.compile(r"dlr_([0-9a-f]{32})")
 """The prefix lets masking recognise a token in any text."""
 
-SOURCE_TOKEN_PATTERN = re.compile(r"dls_(?P<source>[a-z][a-z0-9_-]{0,49})_[0-9a-f]{48}")
+SOURCE_NAME_PATTERN = "[a-z][a-z0-9_-]{0,49}"
+
+SOURCE_TOKEN_PATTERN = re.compile(rf"dls_(?P<source>{SOURCE_NAME_PATTERN})_[0-9a-f]{{48}}")
 """The name of the source lets a worker keep its spool apart from those of other sources."""
 
 

@@ -9,6 +9,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
+from deadletters.common.tokens import SOURCE_NAME_PATTERN
 from deadletters.conf import conf
 from deadletters.connectors.base import Connector, ConnectorError
 from deadletters.connectors.remote.connector import RemoteConnector
@@ -16,7 +17,6 @@ from deadletters.models import RemoteSource
 from queues.core.redaction import mask_text
 from queues.core.sources import BROKER, SHORT_NAMES
 
-_NAME = re.compile(r"[a-z][a-z0-9_-]{0,49}")
 _RESERVED_NAMES = {*SHORT_NAMES, *SHORT_NAMES.values(), BROKER, "other", "file"}
 _KEYS = {"BACKEND", "OPTIONS", "RECEIPTS"}
 
@@ -42,13 +42,17 @@ def get_connector(name: str) -> Connector:
         raise ConnectorError(f'No connector named "{name}" is configured. Configured connectors: {known}.') from None
 
 
+def find_name_problem(name: object) -> str:
+    """Return why a connector or a remote source cannot have a name, such as "must not be …", or "" if it can."""
+    if not isinstance(name, str) or not re.fullmatch(SOURCE_NAME_PATTERN, name):
+        return "must start with a letter, and have up to 50 lower-case letters, digits, hyphens and underscores"
+    return f"must not be one of {', '.join(sorted(_RESERVED_NAMES))}" if name in _RESERVED_NAMES else ""
+
+
 def _create_connector(name: str, config: Any) -> Connector:
     setting = f'DEADLETTERS["CONNECTORS"][{name!r}]'
-    if not isinstance(name, str) or not _NAME.fullmatch(name) or name in _RESERVED_NAMES:
-        raise ImproperlyConfigured(
-            f"{setting}: a name has up to 50 lower-case letters, digits, hyphens and underscores, starts with a "
-            f"letter, and is not one of {', '.join(sorted(_RESERVED_NAMES))}."
-        )
+    if problem := find_name_problem(name):
+        raise ImproperlyConfigured(f"{setting}: the name {problem}.")
     if not isinstance(config, Mapping) or "BACKEND" not in config or config.keys() - _KEYS:
         raise ImproperlyConfigured(f"{setting} must have a BACKEND, and can have OPTIONS and RECEIPTS.")
     if not isinstance(config.get("RECEIPTS", False), bool):

@@ -7,6 +7,10 @@ EDIT_PAYLOAD = "deadletters.edit_payload"
 REVEAL = "deadletters.reveal"
 PURGE = "deadletters.purge"
 REPORT = "deadletters.report"
+ADD_SOURCE = "deadletters.add_remotesource"
+CHANGE_SOURCE = "deadletters.change_remotesource"
+REMOVE_SOURCE = "deadletters.delete_remotesource"
+MANAGE_SOURCES = (ADD_SOURCE, CHANGE_SOURCE, REMOVE_SOURCE)
 
 VIEW_QUEUES = (
     "queues.view_deliverylogentry",
@@ -31,7 +35,17 @@ _CONFIGURE = tuple(
 GROUPS = {
     "Deadletters Viewers": (VIEW, *VIEW_QUEUES),
     "Deadletters Operators": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER),
-    "Deadletters Leads": (VIEW, *VIEW_QUEUES, TRIAGE, RECOVER, EDIT_PAYLOAD, REVEAL, PURGE, *_CONFIGURE),
+    "Deadletters Leads": (
+        VIEW,
+        *VIEW_QUEUES,
+        TRIAGE,
+        RECOVER,
+        EDIT_PAYLOAD,
+        REVEAL,
+        PURGE,
+        *_CONFIGURE,
+        *MANAGE_SOURCES,
+    ),
     "Deadletters Reporters": (REPORT,),
 }
-"""Auth groups created after `migrate` if they are missing. Existing groups are never modified."""
+"""Auth groups created after `migrate` if they are missing. `bootstrap` says when an existing one is modified."""

@@ -7,9 +7,11 @@ from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
+from django.urls import reverse
 
 WORKER_TIMEOUT = timedelta(seconds=60)
 """How long a worker counts as live after its last request. It sends a heartbeat every 20 seconds."""
+IS_LIVE = Q(is_stopped=False, last_seen_at__gt=Now() - WORKER_TIMEOUT)
 
 
 class RemoteSource(models.Model):
@@ -26,6 +28,9 @@ class RemoteSource(models.Model):
     def __str__(self) -> str:
         return self.name
 
+    def get_absolute_url(self) -> str:
+        return reverse("deadletters:source_detail", args=[self.name])
+
 
 class SourceTokenQuerySet(models.QuerySet["SourceToken"]):
     def valid(self) -> Self:
@@ -38,7 +43,7 @@ class SourceToken(models.Model):
     Attributes:
         digest: The SHA-256 hash of the token, which is not stored.
         suffix: The last characters of the token, by which people recognise it.
-        expires_at: When a token that has been rotated stops working.
+        expires_at: When a token that has been rotated or revoked stops working.
         last_used_at: Accurate to a minute.
     """
 
@@ -60,7 +65,7 @@ class SourceToken(models.Model):
 
 class SourceWorkerQuerySet(models.QuerySet["SourceWorker"]):
     def live(self) -> Self:
-        return self.filter(is_stopped=False, last_seen_at__gt=Now() - WORKER_TIMEOUT)
+        return self.filter(IS_LIVE)
 
 
 class SourceWorker(models.Model):

@@ -1,18 +1,19 @@
 """Prometheus metrics. They are read from the database, so every web process reports the same values.
 
-Label values come from fixed sets and from the settings, never from messages, so the number of series is bounded.
+Label values come from fixed sets and the names of sources, never from messages, so the number of series is bounded.
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 
 from django.db.models import Count
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from deadletters.conf import conf
-from deadletters.connectors.registry import get_connectors
+from deadletters.connectors import Connector
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
@@ -37,14 +38,15 @@ class DatabaseCollector(Collector):
     """Collects every metric in `docs/how-to/metrics.md`, without scanning the letters."""
 
     def collect(self) -> Iterator[Metric]:
-        now = database_now()
-        yield from _collect_letters(now)
+        now, connectors = database_now(), load_all_connectors()
+        yield from _collect_letters(now, connectors)
         yield from _collect_queues(now)
-        yield from _collect_connectors()
+        yield from _collect_connectors(connectors)
+        yield from _collect_source_workers(connectors)
 
 
-def _collect_letters(now: datetime) -> Iterator[Metric]:
-    source_names = {table: name for name, table in SOURCES.items()} | {name: name for name in conf().connectors}
+def _collect_letters(now: datetime, connectors: Mapping[str, Connector]) -> Iterator[Metric]:
+    source_names = {table: name for name, table in SOURCES.items()} | {name: name for name in connectors}
     counts = Counter[tuple[str, int]]()
     for source, status, count in fetch_all(_LETTER_COUNTS_SQL, []):
         counts[source_names.get(source, "other"), status] += count
@@ -93,7 +95,7 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
     yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
 
 
-def _collect_connectors() -> Iterator[Metric]:
+def _collect_connectors(connectors: Mapping[str, Connector]) -> Iterator[Metric]:
     imported = CounterMetricFamily("deadletters_connector_imports", "Failures imported.", labels=["connector"])
     failing = GaugeMetricFamily("deadletters_connector_failing", "1 if the last import failed.", labels=["connector"])
     last_import = GaugeMetricFamily(
@@ -101,13 +103,30 @@ def _collect_connectors() -> Iterator[Metric]:
         "Time of the last import.",
         labels=["connector"],
     )
-    connectors = get_connectors()
     for state in ConnectorState.objects.filter(name__in=list(connectors)):
         imported.add_metric([state.name], state.imported_count)
         failing.add_metric([state.name], state.is_failing)
         if connectors[state.name].polls:
             last_import.add_metric([state.name], state.last_import_at.timestamp() if state.last_import_at else 0)
     yield from (imported, failing, last_import)
+
+
+def _collect_source_workers(connectors: Mapping[str, Connector]) -> Iterator[Metric]:
+    live = GaugeMetricFamily("deadletters_source_workers", "Live workers that capture failures.", labels=["source"])
+    last_seen = GaugeMetricFamily(
+        "deadletters_source_last_heartbeat_timestamp_seconds", "Time of the last heartbeat.", labels=["source"]
+    )
+    records = GaugeMetricFamily(
+        "deadletters_source_records", "Records that workers have not delivered.", labels=["source", "state"]
+    )
+    summaries = summarize_workers()
+    for name in (name for name, connector in connectors.items() if has_workers(connector)):
+        workers = summaries[name]
+        live.add_metric([name], workers.live)
+        last_seen.add_metric([name], workers.last_seen_at.timestamp() if workers.last_seen_at else 0)
+        for state in ("spooled", "refused", "dropped"):
+            records.add_metric([name, state], getattr(workers, state))
+    yield from (live, last_seen, records)
 
 
 def _get_age(timestamp: datetime | None, now: datetime) -> float:

@@ -1,22 +1,198 @@
-"""The Sources page."""
+"""The Sources page, and the page of a remote source.
 
-from django.http import HttpRequest, HttpResponse
-from django.shortcuts import render
-from django.utils import timezone
-from django.views.decorators.http import require_safe
+A new token appears only in the response to the POST that issued it. A redirect would have to store it somewhere. If
+the browser repeats that request, the answer is 409 and no token is issued.
+"""
 
+from http import HTTPStatus
+from typing import Any
+
+from django import forms
+from django.contrib import messages
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.urls import NoReverseMatch, reverse
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+from django.views.decorators.debug import sensitive_variables
+from django.views.decorators.http import require_POST, require_safe
+
+from deadletters.conf import conf
+from deadletters.connectors.remote import services
 from deadletters.core import permissions
+from deadletters.core.exceptions import StaleChange
+from deadletters.core.fields import ReasonField
+from deadletters.core.rights import get_allowed_sources
 from deadletters.core.wakeups import DISPATCHER
+from deadletters.models import RemoteSource
 from deadletters.reports.sources import get_sources
 from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.forms import ActionForm
+from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
+from queues.store.controls import database_now
+
+INSTALL_COMMAND = 'pip install "git+REPOSITORY_URL#subdirectory=deadletters/client"'
+ENVIRONMENT = "export DEADLETTERS_URL={url}\nexport DEADLETTERS_TOKEN={token}"
+CONNECT_CODE = "from deadletters.client import connect\n\nconnect(app)  # The Celery app."
+
+
+class AddSourceForm(ActionForm):
+    name = forms.CharField(
+        label=gettext_lazy("Name"),
+        help_text=gettext_lazy("The service's name in lower case, such as billing. It cannot be changed."),
+    )
+
+
+class RotateForm(ActionForm):
+    newest_token_id = forms.IntegerField(widget=forms.HiddenInput)
+    grace_hours = forms.IntegerField(
+        label=gettext_lazy("Hours until the current token expires"),
+        help_text=gettext_lazy("Deploy the new token in this time."),
+        initial=services.GRACE_HOURS,
+        min_value=0,
+        max_value=services.MAX_GRACE_HOURS,
+    )
+    reason = ReasonField()
+
+
+class RevokeForm(forms.Form):
+    token_id = forms.IntegerField()
+
+
+class RemoveForm(ActionForm):
+    reason = ReasonField(
+        required=True,
+        help_text=gettext_lazy("Its tokens stop working at once. Its letters are kept, but cannot be recovered."),
+    )
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 @allow_params()
 def source_list(request: HttpRequest) -> HttpResponse:
-    """Show each connector's state, last import and last error."""
-    now = timezone.now()
-    context = {"sources": get_sources(now), "now": now, "celery_queue": DISPATCHER.queue}
-    return render(request, "deadletters/sources/list.html", context)
+    """Show each source's state, workers and last error."""
+    return _render_list(request, AddSourceForm())
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params()
+def detail(request: HttpRequest, source_name: str) -> HttpResponse:
+    """Show a remote source with its set-up and tokens, or only its state when htmx polls."""
+    return _render_detail(request, source_name)
+
+
+@sensitive_variables()
+@require_permission(permissions.ADD_SOURCE)
+@require_POST
+def add(request: HttpRequest) -> HttpResponse:
+    """Add a source and show its token. Answers 409 with the source's page if it exists."""
+    form = AddSourceForm(request.POST)
+    if form.is_valid():
+        name = form.cleaned_data["name"]
+        try:
+            return _render_detail(request, name, token=services.add_source(user=request.user, name=name))
+        except ValidationError as error:
+            form.add_service_error(error)
+        if form.has_error("name", "unique"):
+            conflict = _("This source already exists. Its token is shown only once. If you have lost it, rotate it.")
+            return _render_detail(request, name, HTTPStatus.CONFLICT, conflict=conflict)
+    return _render_list(request, form)
+
+
+@sensitive_variables()
+@require_permission(permissions.CHANGE_SOURCE)
+@require_POST
+def rotate(request: HttpRequest, source_name: str) -> HttpResponse:
+    """Issue and show a new token. Answers 409 if one has been issued since the form was loaded."""
+    form = RotateForm(request.POST)
+    if not form.is_valid():
+        return _render_detail(request, source_name, form.status_code, rotate_form=form)
+    try:
+        token = services.rotate_token(user=request.user, name=source_name, **form.cleaned_data)
+    except RemoteSource.DoesNotExist:
+        raise Http404 from None
+    except StaleChange:
+        conflict = _("A new token has already been issued, and is shown only once. If you have lost it, rotate again.")
+        return _render_detail(request, source_name, HTTPStatus.CONFLICT, conflict=conflict)
+    return _render_detail(request, source_name, token=token)
+
+
+@require_permission(permissions.CHANGE_SOURCE)
+@require_POST
+def revoke(request: HttpRequest, source_name: str) -> HttpResponse:
+    """End a token at once. Answers 409 if it has already ended."""
+    form = RevokeForm(request.POST)
+    if not form.is_valid():
+        return invalid_request(request, _("The token ID is invalid. Nothing was changed."))
+    try:
+        services.revoke_tokens(user=request.user, name=source_name, **form.cleaned_data)
+    except ObjectDoesNotExist:
+        conflict = _("That token had already ended. Nothing was changed.")
+        return _render_detail(request, source_name, HTTPStatus.CONFLICT, conflict=conflict)
+    messages.success(request, _("Revoked the token."))
+    return redirect("deadletters:source_detail", source_name)
+
+
+@require_permission(permissions.REMOVE_SOURCE)
+@require_POST
+def remove(request: HttpRequest, source_name: str) -> HttpResponse:
+    """Remove a source, and keep its letters."""
+    form = RemoveForm(request.POST)
+    if not form.is_valid():
+        return _render_detail(request, source_name, form.status_code, remove_form=form)
+    try:
+        services.remove_source(user=request.user, name=source_name, **form.cleaned_data)
+    except RemoteSource.DoesNotExist:
+        raise Http404 from None
+    messages.success(request, _("Removed the source %(name)s.") % {"name": source_name})
+    return redirect("deadletters:source_list")
+
+
+def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
+    now = database_now()
+    context = {
+        "sources": get_sources(now),
+        "now": now,
+        "celery_queue": DISPATCHER.queue,
+        "form": form,
+        "can_add": request.user.has_perm(permissions.ADD_SOURCE),
+    }
+    return render(request, "deadletters/sources/list.html", context, status=form.status_code)
+
+
+@sensitive_variables()
+def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPStatus.OK, **extra: Any) -> HttpResponse:
+    remote = get_object_or_404(RemoteSource, name=name)
+    now, url = database_now(), _get_client_url(request)
+    context = {
+        "source": get_sources(now, only=name)[0],
+        "now": now,
+        "tokens": remote.tokens.valid().order_by("-pk"),
+        "can_change": name in get_allowed_sources(request.user, permissions.CHANGE_SOURCE),
+        "can_remove": name in get_allowed_sources(request.user, permissions.REMOVE_SOURCE),
+        "has_api": bool(url),
+        "install_command": INSTALL_COMMAND,
+        "environment": ENVIRONMENT.format(url=url or "API_URL", token=extra.get("token", "TOKEN")),
+        "connect_code": CONNECT_CODE,
+        "rotate_form": RotateForm(initial={"newest_token_id": services.get_newest_token_id(remote)}),
+        "remove_form": RemoveForm(),
+        **extra,
+    }
+    template = "_status.html" if request.method != "POST" and wants_fragment(request) else "detail.html"
+    return render(request, f"deadletters/sources/{template}", context, status=status)
+
+
+def _get_client_url(request: HttpRequest) -> str:
+    """Return the value of DEADLETTERS_URL for a worker, or "" if the project has not installed the API's URLs."""
+    try:
+        path = reverse("deadletters_api:schema").removesuffix("schema/")
+    except NoReverseMatch:
+        return ""
+    if not path.endswith("/api/v1/"):  # The client adds this to any other URL.
+        return ""
+    path = path.removesuffix("api/v1/")
+    return f"{conf().base_url.rstrip('/')}{path}" if conf().base_url else request.build_absolute_uri(path)

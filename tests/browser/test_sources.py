@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.importer import run_import
 from tests.support.browser import find_accessibility_problems, find_overflow, sign_in
-from tests.support.connectors import configure_memory_connector
+from tests.support.connectors import configure_memory_connector, create_worker
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator"), pytest.mark.slow]
 
@@ -27,4 +27,20 @@ def test_failing_source_leads_to_its_letters_accessibly(open_page, settings):
     page.get_by_role("link", name="memory").click()
     page.get_by_role("link", name="no such order").click()
     expect(page.get_by_role("region", name="Origin")).to_be_visible()
+    assert find_accessibility_problems(page) + find_overflow(page) == []
+
+
+@pytest.mark.usefixtures("lead")
+def test_added_source_keeps_its_token_on_the_page_while_the_heartbeat_is_confirmed(open_page):
+    page = open_page(viewport={"width": 390, "height": 800})
+    sign_in(page, "lea", "/sources/")
+
+    page.locator("summary", has_text="Add a source").click()
+    page.get_by_label("Name").fill("billing")
+    page.get_by_role("button", name="Add a source").click()
+    expect(page.locator("[data-health=connecting]")).to_be_visible()
+    create_worker("billing", name="x" * 200, build="x" * 150, dropped=1)
+
+    expect(page.locator(".source-connected")).to_be_visible()
+    expect(page.locator("#source-token")).to_contain_text("dls_billing_")
     assert find_accessibility_problems(page) + find_overflow(page) == []

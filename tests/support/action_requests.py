@@ -5,9 +5,18 @@
 
 from uuid import uuid4
 
+from deadletters.connectors.remote.tokens import issue_token
 from deadletters.core.digests import get_digest
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun, SavedView
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    OperatorAction,
+    RecoveryRun,
+    RemoteSource,
+    SavedView,
+    SourceToken,
+)
 from queues.models import Destination, Stream
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import get_form_data, select_one
@@ -99,6 +108,12 @@ def view_request(page, _letter):
     return f"/letters/views/{SavedView.objects.get().pk}/change", {"name": "day"}
 
 
+def revoke_request(_page, _letter):
+    url = get_url("source_revoke")
+    issue_token(RemoteSource.objects.get())
+    return url, {"token_id": SourceToken.objects.get().pk}
+
+
 REQUEST_BUILDERS = {
     "letter_recover": letter_request("letter_recover"),
     "letter_add_note": letter_request("letter_add_note", text="called the bank"),
@@ -128,12 +143,16 @@ REQUEST_BUILDERS = {
     "message_run_now": message_request("message_run_now"),
     "message_stop": message_request("message_stop"),
     "message_dead_letter": message_request("message_dead_letter"),
+    "source_add": lambda _page, _letter: ("/sources/add", {"name": "billing"}),
+    "source_rotate": lambda _page, _letter: (get_url("source_rotate"), {"grace_hours": 1, "newest_token_id": 0}),
+    "source_revoke": revoke_request,
+    "source_remove": lambda _page, _letter: (get_url("source_remove"), {"reason": "retired"}),
     "saved_view_create": lambda _page, _letter: ("/letters/views", {"name": "night", "query": "status=open"}),
     "saved_view_update": view_request,
 }
 
 
-DOWNLOADS = {"payload_download", "letter_reveal"}
+DOWNLOADS = {"payload_download", "letter_reveal", "source_add", "source_rotate"}
 """Actions that return data instead of redirecting."""
 
 

@@ -17,6 +17,8 @@ TABLES = (
     "wh_inbox",
     "wh_arrivals",
     "deadletters_saved_views",
+    "deadletters_remote_sources",
+    "deadletters_source_tokens",
 )
 CHECKSUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
 

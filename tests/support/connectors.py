@@ -2,7 +2,11 @@
 
 from collections.abc import Generator
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
+from uuid import uuid4
+
+from django.db.models.functions import Now
 
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ImportedMessage, Redelivery
@@ -12,7 +16,7 @@ from deadletters.connectors.storage import store_messages
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.letters import services
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, SourceWorker
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.testing import drain
 from tests.support.runs import SINGLE_BATCH, start_run
@@ -72,6 +76,11 @@ def build_message(**fields: Any) -> ImportedMessage:
         "failure": Failure(message="ValueError: no such order"),
     }
     return ImportedMessage(**(defaults | fields))
+
+
+def create_worker(source: str, age: timedelta = timedelta(0), **fields: Any) -> SourceWorker:
+    """Create a worker whose last heartbeat has this age."""
+    return SourceWorker.objects.create(source=source, worker_id=uuid4(), last_seen_at=Now() - age, **fields)
 
 
 def recover_and_drain(letter: DeadLetter, user: Any) -> DeadLetter:

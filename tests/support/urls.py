@@ -8,7 +8,7 @@ from django.urls import URLPattern, reverse
 
 from deadletters import urls
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, SavedView
+from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RemoteSource, SavedView
 from queues.core.payloads import EncodedPayload
 from queues.models import InboxMessage, SourcePause
 from tests.support.factories import create_letter, create_run
@@ -96,6 +96,7 @@ PARAM_FACTORIES: dict[str, Callable[[], Any]] = {
     "fingerprint": fingerprint,
     "run_id": lambda: run().pk,
     "source": lambda: "inbox",
+    "source_name": lambda: RemoteSource.objects.get_or_create(name="billing")[0].name,
     "message_id": message_id,
     "pause_id": lambda: pause().pk,
     "extension": lambda: "csv",

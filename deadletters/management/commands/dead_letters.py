@@ -23,6 +23,7 @@ from deadletters.management.subcommands import (
     run_scheduled,
     runs,
     show,
+    sources,
     tokens,
     triage,
 )
@@ -38,6 +39,7 @@ SUBCOMMAND_MODULES = (
     import_letters,
     retention,
     check_alerts,
+    sources,
     tokens,
     reindex,
     recount,

@@ -50,6 +50,7 @@ PAGE_URL_NAMES = {
     "destination_list",
     "worker_list",
     "source_list",
+    "source_detail",
     "saved_view_detail",
 }
 """URLs that render a full page and so can be redirect targets. The others are actions, fragments and downloads."""

@@ -14,6 +14,7 @@ from django.utils import timezone
 from deadletters import tasks
 from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER, check_rules
 from deadletters.connectors.registry import get_connector
+from deadletters.connectors.remote.services import remove_source
 from deadletters.connectors.storage import store_messages
 from deadletters.groups import rollup
 from deadletters.groups.merging import merge_groups
@@ -26,6 +27,7 @@ from deadletters.models import (
     DeadLetter,
     FailureGroup,
     OperatorAction,
+    RemoteSource,
     RunState,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
@@ -33,7 +35,7 @@ from deadletters.recovery import builds
 from queues.models import OutboxMessage, ServiceInstance
 from queues.testing import drain
 from tests.support.admin_rows import admin_url
-from tests.support.connectors import WEBHOOK_CONFIG, build_message
+from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.notifications import receive_mail, receive_webhooks
 
@@ -294,6 +296,22 @@ def test_silent_connector_notifies(settings, webhooks):
     check()
 
     assert ["silent" in webhook["title"] for webhook in webhooks] == [True]
+
+
+def test_sources_notify_when_their_workers_are_silent_or_lose_records(webhooks):
+    create_rule(AlertKind.CONNECTOR_SILENT)
+    for name in ("healthy", "silent", "lossy", "never", "retired"):
+        RemoteSource.objects.create(name=name, created_at=timezone.now() - timedelta(hours=2))
+    RemoteSource.objects.create(name="new", created_at=timezone.now() - timedelta(minutes=30))
+    for name, minutes in [("healthy", 20), ("healthy", 1), ("silent", 20), ("retired", 20)]:
+        create_worker(name, age=timedelta(minutes=minutes))
+    create_worker("lossy", dropped=3)
+    remove_source(user=create_user("lea", "Leads"), name="retired")
+
+    check()
+    check()
+
+    assert sorted(webhook["title"].split(" of ")[1].split()[0] for webhook in webhooks) == ["lossy", "never", "silent"]
 
 
 def test_connector_that_does_not_poll_is_never_silent(settings, webhooks):

@@ -6,13 +6,14 @@ import pytest
 from django.apps import apps
 from django.contrib.auth.models import Group
 from django.db import OperationalError
+from django.db.migrations import Migration
 from django.template import engines
 from django.template.loader import get_template
 from django.test import Client, override_settings
 from django.urls import reverse
 from django.urls.converters import get_converters
 
-from deadletters.bootstrap import create_auth_groups
+from deadletters.bootstrap import after_migrate, create_auth_groups
 from deadletters.core.permissions import GROUPS
 from deadletters.web import health
 from tests.support.factories import create_letter
@@ -63,6 +64,7 @@ def test_default_group_permissions():
         "reveal",
         "purge",
         *configure,
+        *(f"{action}_remotesource" for action in ("add", "change", "delete")),
     }
 
 
@@ -79,6 +81,17 @@ def test_migrate_only_creates_missing_groups():
     create_auth_groups(apps.get_app_config("deadletters"), using="default")
     assert not Group.objects.get(name="Deadletters Viewers").permissions.exists()
     assert Group.objects.get(name="Deadletters Leads").permissions.count() == len(GROUPS["Deadletters Leads"])
+
+
+@pytest.mark.parametrize(("migration", "expected"), [("0011_remote_sources", 3), ("0012_source_limits", 0)])
+def test_existing_leads_get_new_permissions_only_with_their_migration(migration, expected):
+    Group.permissions.through.objects.all().delete()
+
+    plan = [(Migration(migration, "deadletters"), False)]
+    after_migrate(apps.get_app_config("deadletters"), using="default", plan=plan)
+
+    granted = Group.permissions.through.objects.values_list("group__name", flat=True)
+    assert list(granted) == ["Deadletters Leads"] * expected
 
 
 HOST = {

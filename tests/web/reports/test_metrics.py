@@ -9,7 +9,7 @@ from django.urls import reverse
 from django.utils import timezone
 from prometheus_client.parser import text_string_to_metric_families
 
-from deadletters.models import ConnectorState, RecoveryStatus
+from deadletters.models import ConnectorState, RecoveryStatus, RemoteSource
 from queues import send
 from tests.support.connectors import WEBHOOK_CONFIG
 from tests.support.factories import create_letter
@@ -92,6 +92,7 @@ def test_data_adds_no_series(client):
 
 def test_documentation_and_example_rules_name_real_metrics(client):
     ConnectorState.objects.create(name="billing")
+    RemoteSource.objects.create(name="shop")
     names = {name for name, *_labels in scrape(client)}
 
     assert set(re.findall(r"^\| `(deadletters_\w+)`", (ROOT / "docs/how-to/metrics.md").read_text(), re.M)) == names

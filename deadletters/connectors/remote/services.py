@@ -1,0 +1,111 @@
+"""Add and remove remote sources, and rotate and revoke their tokens. Used by the dashboard and the CLI.
+
+A token's holder receives the unmasked payloads of its source's recoveries. A token is returned once, and is never
+stored, logged or audited. The functions raise `PermissionDenied` unless the user may manage that source, and
+`ObjectDoesNotExist` for an unknown source or token.
+"""
+
+from datetime import timedelta
+from typing import Any
+
+from django.db import transaction
+from django.db.models import Max
+from django.db.models.functions import Least, Now
+from django.utils.translation import gettext as _
+from django.views.decorators.debug import sensitive_variables
+
+from deadletters.audit import log
+from deadletters.connectors.registry import find_name_problem, get_connectors
+from deadletters.connectors.remote.tokens import issue_token
+from deadletters.core import permissions
+from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.models import ConnectorState, RemoteSource, SourceWorker
+
+GRACE_HOURS = 24
+MAX_GRACE_HOURS = 30 * 24
+
+
+@sensitive_variables()
+@transaction.atomic
+def add_source(*, user: Any, name: str, reason: str = "") -> str:
+    """Add a source and return its first token. The source takes over any letters that already have its name.
+
+    Raises:
+        ValidationError: The name is invalid or belongs to a connector, or, with the code "unique", to a remote source.
+    """
+    actor = log.authorize(user, permissions.ADD_SOURCE, sources=[name])
+    if problem := find_name_problem(name):
+        raise field_error("name", problem)
+    if name in get_connectors():
+        raise field_error("name", _("belongs to a connector in the settings"))
+    source, is_new = RemoteSource.objects.get_or_create(name=name)
+    if not is_new:
+        raise field_error("name", _("belongs to another source"), code="unique")
+    # The workers and errors of an earlier connector with this name say nothing about the new source.
+    SourceWorker.objects.filter(source=name).delete()
+    ConnectorState.objects.filter(name=name).update(last_error="", last_error_at=None, warnings={})
+    log.record(actor=actor, action="source_add", after={"source": name}, reason=reason)
+    return issue_token(source)
+
+
+@sensitive_variables()
+@transaction.atomic
+def rotate_token(
+    *, user: Any, name: str, grace_hours: int = GRACE_HOURS, newest_token_id: int | None = None, reason: str = ""
+) -> str:
+    """Return a new token. The source's other tokens work for at most `grace_hours`, while workers are redeployed.
+
+    Args:
+        user: Needs the permission to change the source.
+        name: The name of the source.
+        grace_hours: 0 ends the other tokens at once.
+        newest_token_id: The result of `get_newest_token_id` that the user saw, or None to skip the check.
+        reason: A comment for the audit log.
+
+    Raises:
+        StaleChange: Another token has been issued since, for example because a form was submitted twice.
+        ValidationError: `grace_hours` is out of range.
+    """
+    actor = log.authorize(user, permissions.CHANGE_SOURCE, sources=[name])
+    if not 0 <= grace_hours <= MAX_GRACE_HOURS:
+        raise field_error("grace_hours", _("must be from 0 to %(limit)s") % {"limit": MAX_GRACE_HOURS})
+    source = _lock(name)
+    if newest_token_id not in (None, get_newest_token_id(source)):
+        raise StaleChange
+    # PostgreSQL's LEAST ignores NULL.
+    source.tokens.update(expires_at=Least("expires_at", Now() + timedelta(hours=grace_hours)))
+    log.record(actor=actor, action="source_rotate", after={"source": name, "grace_hours": grace_hours}, reason=reason)
+    return issue_token(source)
+
+
+@transaction.atomic
+def revoke_tokens(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> int:
+    """End one of a source's tokens, or all of them, at once. Return their number."""
+    actor = log.authorize(user, permissions.CHANGE_SOURCE, sources=[name])
+    tokens = _lock(name).tokens.valid()
+    revoked = list(tokens.order_by("pk")) if token_id is None else [tokens.get(pk=token_id)]
+    for token in revoked:
+        before = {"source": name, "suffix": token.suffix}
+        token.expires_at = Now()
+        token.save(update_fields=["expires_at"])
+        log.record(actor=actor, action="source_revoke", before=before, reason=reason)
+    return len(revoked)
+
+
+@transaction.atomic
+def remove_source(*, user: Any, name: str, reason: str = "") -> None:
+    """Delete a source with its tokens and workers. Its letters stay, and can be recovered if it is added again."""
+    actor = log.authorize(user, permissions.REMOVE_SOURCE, sources=[name])
+    _lock(name).delete()
+    SourceWorker.objects.filter(source=name).delete()
+    ConnectorState.objects.filter(name=name, imported_count=0).delete()
+    log.record(actor=actor, action="source_remove", before={"source": name}, reason=reason)
+
+
+def get_newest_token_id(source: RemoteSource) -> int:
+    """Return the id of the token that was issued last, even if it has ended, or 0."""
+    return int(source.tokens.aggregate(newest=Max("pk", default=0))["newest"])
+
+
+def _lock(name: str) -> RemoteSource:
+    return RemoteSource.objects.select_for_update().get(name=name)

@@ -1,0 +1,251 @@
+"""Adding and managing remote sources, and what the Sources page says about workers."""
+
+import json
+from datetime import timedelta
+from io import StringIO
+
+import pytest
+from django.contrib.auth.models import Group
+from django.contrib.sessions.models import Session
+from django.core.management import call_command
+from django.urls import include, path
+from django.utils import timezone
+
+from deadletters import tasks
+from deadletters.connectors.importer import run_import
+from deadletters.connectors.registry import get_connector, load_all_connectors
+from deadletters.connectors.remote import services
+from deadletters.connectors.remote.tokens import authenticate
+from deadletters.connectors.storage import store_messages
+from deadletters.connectors.workers import MAX_LISTED
+from deadletters.models import (
+    ConnectorState,
+    DeadLetter,
+    OperatorAction,
+    RemoteSource,
+    SourceLimit,
+    SourceToken,
+    SourceWorker,
+)
+from tests.support.connectors import build_message, configure_memory_connector, create_worker
+from tests.support.factories import create_user
+from tests.support.html import HTMX, get_form_data, get_text, select, select_one
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+PAGE = "/sources/billing/"
+HOUR, DAY = timedelta(hours=1), timedelta(days=1)
+
+
+@pytest.fixture
+def lea(client):
+    user = create_user("lea", "Leads")
+    client.force_login(user)
+    return user
+
+
+@pytest.fixture
+def token(lea):
+    return services.add_source(user=lea, name="billing")
+
+
+def get_health(client):
+    return select_one(client.get(get_url("source_list")), "section.connector")["data-health"]
+
+
+def get_rotation(client, **data):
+    return {**get_form_data(client.get(PAGE), f"form[action='{PAGE}rotate']"), **data}
+
+
+def test_added_source_shows_its_token_once_and_stores_it_nowhere(client, lea):
+    response = client.post(get_url("source_add"), {"name": "billing"})
+    token = get_text(response, "#source-token")
+
+    assert authenticate(token).name == "billing"
+    assert "no-store" in response["Cache-Control"]
+    variables = get_text(response, "#source-environment").split()[1::2]
+    assert variables == ["DEADLETTERS_URL=http://testserver/", f"DEADLETTERS_TOKEN={token}"]
+
+    reloaded = client.post(get_url("source_add"), {"name": "billing"})
+    assert (reloaded.status_code, SourceToken.objects.count()) == (409, 1)
+    sessions = [session.get_decoded() for session in Session.objects.all()]
+    traces = [reloaded.content, client.get(PAGE).content, client.cookies, sessions, *OperatorAction.objects.values()]
+    assert token[-48:] not in str(traces)
+    assert OperatorAction.objects.get().action == "source_add"
+
+
+@pytest.mark.parametrize("name", ["", "Billing", "9", "a b", "a" * 51, "é", "a\0", "inbox", "wh_outbox", "memory"])
+def test_invalid_reserved_and_configured_names_are_refused(client, lea, settings, name):
+    configure_memory_connector(settings)
+
+    response = client.post(get_url("source_add"), {"name": name})
+
+    assert (response.status_code, RemoteSource.objects.count()) == (422, 0)
+    assert select(response, "details[open] .field-error")
+
+
+def test_poll_confirms_the_first_heartbeat(client, token):
+    url = select_one(client.get(PAGE), "#source-status")["hx-get"]
+    assert not select(client.get(url, headers=HTMX), ".source-connected")
+
+    create_worker("billing", build="1.2")
+
+    assert select(client.get(url, headers=HTMX), ".source-connected")
+    assert "1.2" in get_text(client.get(PAGE), ".connector table")
+
+
+def test_snippet_uses_the_base_url(client, token, settings):
+    settings.DEADLETTERS = {"BASE_URL": "https://letters.example/"}
+
+    assert "=https://letters.example/ " in " ".join(get_text(client.get(PAGE), "#source-environment").split())
+
+
+def test_page_says_when_the_api_is_not_installed(client, token, settings):
+    assert not select(client.get(PAGE), "#api-missing")
+    settings.ROOT_URLCONF = (path("", include("deadletters.urls")),)
+
+    assert select(client.get(PAGE), "#api-missing")
+
+
+def test_old_token_works_during_the_grace_period_which_is_never_extended(client, token):
+    new = get_text(client.post(f"{PAGE}rotate", get_rotation(client, grace_hours=1)), "#source-token")
+    client.post(f"{PAGE}rotate", get_rotation(client, grace_hours=48))
+
+    assert authenticate(token)
+    assert authenticate(new)
+    first, second, third = SourceToken.objects.order_by("pk").values_list("expires_at", flat=True)
+    assert (first < timezone.now() + HOUR, second > timezone.now() + DAY, third) == (True, True, None)
+
+
+def test_repeated_rotation_issues_no_token_even_after_a_revocation(client, lea, token):
+    data = get_rotation(client)
+    client.post(f"{PAGE}rotate", data)
+    services.revoke_tokens(user=lea, name="billing", token_id=SourceToken.objects.latest("pk").pk)
+
+    response = client.post(f"{PAGE}rotate", data)
+
+    assert (response.status_code, SourceToken.objects.count()) == (409, 2)
+    assert not select(response, "#source-token")
+
+
+def test_revoking_ends_one_token_of_this_source_at_once(client, lea, token):
+    new = services.rotate_token(user=lea, name="billing")
+    other = services.add_source(user=lea, name="shop")
+    old_id, _, other_id = SourceToken.objects.order_by("pk").values_list("pk", flat=True)
+
+    statuses = [client.post(f"{PAGE}revoke", {"token_id": pk}).status_code for pk in (old_id, old_id, other_id, 10**30)]
+
+    assert statuses == [302, 409, 409, 409]
+    assert [bool(authenticate(each)) for each in (token, new, other)] == [False, True, True]
+
+
+def test_removed_source_keeps_its_letters_and_can_be_added_again(client, lea, token):
+    store_messages(load_all_connectors()["billing"], [build_message()])
+    create_worker("billing")
+
+    client.post(f"{PAGE}remove", {"reason": "retired"})
+
+    assert (DeadLetter.objects.count(), get_health(client)) == (1, "unconfigured")
+    services.add_source(user=lea, name="billing")
+    assert (authenticate(token), get_health(client)) == (None, "connecting")
+
+
+def test_team_manages_only_its_own_sources(signed_in, lea, token):
+    SourceLimit.objects.create(auth_group_id=Group.objects.get(name="Deadletters Leads").pk, sources=["shop"])
+    client = signed_in(lea)
+    token_id = SourceToken.objects.get().pk
+    data = {"name": "mail", "grace_hours": 0, "newest_token_id": token_id, "token_id": token_id, "reason": "x"}
+
+    for url in (get_url("source_add"), f"{PAGE}rotate", f"{PAGE}revoke", f"{PAGE}remove"):
+        assert client.post(url, data).status_code == 403
+    assert not select(client.get(PAGE), "main form")
+    assert select(client.post(get_url("source_add"), {"name": "shop"}), "#source-token")
+
+
+def test_command_manages_a_source():
+    def run(*arguments):
+        call_command("dead_letters", "sources", *arguments, stdout=(output := StringIO()), stderr=StringIO())
+        return output.getvalue().strip()
+
+    first = run("add", "billing")
+    assert authenticate(first)
+    second = json.loads(run("rotate", "billing", "--grace-hours=0", "--json"))["token"]
+    assert (authenticate(first), authenticate(second).name) == (None, "billing")
+    run("revoke", "billing")
+    assert authenticate(second) is None
+    run("remove", "billing")
+    actions = OperatorAction.objects.order_by("at").values_list("action", flat=True)
+    assert sorted(actions) == ["source_add", "source_remove", "source_revoke", "source_rotate"]
+
+
+WORKERS = {
+    "none": ([], "connecting"),
+    "live": ([{}], "ok"),
+    "stopped": ([{"is_stopped": True}], "offline"),
+    "silent": ([{"age": timedelta(minutes=2)}], "offline"),
+    "spooled": ([{"spooled": 2}], "behind"),
+    "refused": ([{"refused": 1}], "warning"),
+    "warning": ([{"warnings": ["The spool is temporary."]}], "warning"),
+    "gone with a warning": ([{}, {"age": HOUR, "warnings": ["The spool is temporary."]}], "ok"),
+    "gone after dropping": ([{}, {"age": 3 * DAY, "dropped": 1}], "warning"),
+    "dropped long ago": ([{}, {"age": 8 * DAY, "dropped": 1}], "ok"),
+    "one of many dropped": ([*[{"name": "a"}] * MAX_LISTED, {"name": "z", "dropped": 1}], "warning"),
+    "gone with records": ([{"name": "w@a"}, {"name": "w@b", "age": HOUR, "spooled": 1}], "warning"),
+    "restarted with records": ([{"name": "w2@a"}, {"name": "w1@a", "age": HOUR, "spooled": 1}], "ok"),
+}
+
+
+@pytest.mark.parametrize(("workers", "expected"), WORKERS.values(), ids=WORKERS)
+def test_state_follows_the_workers(client, token, workers, expected):
+    create_worker("other")
+    for fields in workers:
+        create_worker("billing", **fields)
+
+    assert get_health(client) == expected
+
+
+def test_source_without_a_valid_token_needs_attention(client, lea, token):
+    create_worker("billing")
+    services.revoke_tokens(user=lea, name="billing")
+
+    assert get_health(client) == "warning"
+
+
+def test_celery_connector_is_up_to_date_only_while_a_worker_captures(client, lea, settings, tmp_path):
+    config = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": {"spool_dir": tmp_path}}
+    settings.DEADLETTERS = {"CONNECTORS": {"celery": config}}
+    run_import(get_connector("celery"))
+    ConnectorState.objects.update(warnings={})  # The spool is temporary.
+    create_worker("celery", destinations=["outbox", "recovery"])
+    assert get_health(client) == "connecting"
+
+    worker = create_worker("celery", destinations=["mail", "recovery"])
+    assert get_health(client) == "ok"
+
+    SourceWorker.objects.filter(pk=worker.pk).update(is_stopped=True)
+    assert get_health(client) == "offline"
+
+
+def test_metrics_report_the_workers_of_a_remote_source(client, token):
+    store_messages(load_all_connectors()["billing"], [build_message()])
+    create_worker("billing", spooled=4)
+    create_worker("billing", spooled=4)
+    create_worker("billing", age=HOUR, dropped=3)
+
+    assert {
+        'deadletters_letters{source="billing",status="open"} 1.0',
+        'deadletters_source_workers{source="billing"} 2.0',
+        'deadletters_source_records{source="billing",state="spooled"} 4.0',
+        'deadletters_source_records{source="billing",state="dropped"} 3.0',
+    } <= set(client.get(get_url("metrics")).text.splitlines())
+
+
+def test_cleanup_deletes_old_workers_except_the_last_of_a_source():
+    kept = [create_worker("billing"), create_worker("billing", 6 * DAY), create_worker("shop", 8 * DAY)]
+    create_worker("billing", 8 * DAY)
+    create_worker("shop", 9 * DAY)
+
+    tasks.cleanup()
+
+    assert list(SourceWorker.objects.order_by("pk")) == kept
