@@ -48,6 +48,13 @@ def invalid_response(status: int, errors: Any) -> HttpResponse:
     return error_response(status, "invalid", _("The request is invalid. Nothing was changed."), errors)
 
 
+def retry_response(status: int, code: str, detail: str, *, seconds: int) -> HttpResponse:
+    """Return an error after which the same request may succeed."""
+    response = error_response(status, code, detail)
+    response["Retry-After"] = str(seconds)
+    return response
+
+
 @csrf_exempt
 @login_not_required
 def not_found(_request: HttpRequest) -> HttpResponse:
@@ -97,9 +104,7 @@ def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> Ht
         return None
     log.warning("api_request_timed_out")
     message = _("The database took too long to respond. Nothing was changed. Try again.")
-    response = error_response(HTTPStatus.SERVICE_UNAVAILABLE, "timed_out", message)
-    response["Retry-After"] = str(RETRY_AFTER_SECONDS)
-    return response
+    return retry_response(HTTPStatus.SERVICE_UNAVAILABLE, "timed_out", message, seconds=RETRY_AFTER_SECONDS)
 
 
 def _flatten(errors: Any, path: tuple[str, ...] = ()) -> Iterator[dict[str, str | None]]:

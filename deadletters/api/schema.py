@@ -18,10 +18,12 @@ from rest_framework.request import Request
 
 from deadletters.api import idempotency, shapes
 from deadletters.api.base import Endpoint, Operation
+from deadletters.api.workers import WorkerOperation
 from deadletters.filters import SIZES
 
 READ_ERRORS = (400, 401, 403, 404, 503)
 WRITE_ERRORS = (*READ_ERRORS, 409, 411, 413, 415, 422)
+WORKER_ERRORS = (400, 401, 411, 413, 415, 422, 429, 503)
 
 
 class OperationSchema(AutoSchema):
@@ -29,18 +31,21 @@ class OperationSchema(AutoSchema):
         super().__init__()
         self.view = view
         self.operation = operation
+        self.is_for_workers = isinstance(operation, WorkerOperation)
 
     def get_operation_id(self) -> str:
         return self.operation.id
 
     def get_description(self) -> str:
+        if self.is_for_workers:
+            return f"{super().get_description()}\n\nNeeds the token of a source."
         return f"{super().get_description()}\n\nPermissions: {', '.join(self.operation.permissions)}."
 
     def get_auth(self) -> list[dict[str, list[str]]]:
-        return [{"token": []}]
+        return [{"source_token" if self.is_for_workers else "token": []}]
 
     def get_override_parameters(self) -> list[Any]:
-        if self.operation.body:
+        if self.operation.body and not self.is_for_workers:
             return [OpenApiParameter(idempotency.HEADER, location="header", pattern=idempotency.KEY_PATTERN)]
         if not self.operation.filters:
             return []
@@ -62,7 +67,8 @@ class OperationSchema(AutoSchema):
         shape: Any = self.operation.response
         if self.operation.filters:
             shape = _get_page_shape(shape)
-        errors = dict.fromkeys(WRITE_ERRORS if self.operation.body else READ_ERRORS, shapes.Error)
+        statuses = WRITE_ERRORS if self.operation.body else READ_ERRORS
+        errors = dict.fromkeys(WORKER_ERRORS if self.is_for_workers else statuses, shapes.Error)
         return {
             int(status): OpenApiResponse(serializer, description=HTTPStatus(status).phrase)
             for status, serializer in {self.operation.status: shape, **errors}.items()
@@ -100,7 +106,7 @@ class Schema(Endpoint):
     def get(self, request: Request) -> HttpResponse:
         generator = Generator(patterns=self.patterns)
         paths = generator.parse(None, public=True)
-        security_schemes = {"token": {"type": "http", "scheme": "bearer"}}
+        security_schemes = {name: {"type": "http", "scheme": "bearer"} for name in ("token", "source_token")}
         return JsonResponse(
             {
                 "openapi": spectacular_settings.OAS_VERSION,

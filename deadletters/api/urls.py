@@ -2,7 +2,7 @@
 
 from django.urls import path, re_path
 
-from deadletters.api import views
+from deadletters.api import views, workers
 from deadletters.api.responses import not_found
 from deadletters.api.schema import Schema
 
@@ -27,6 +27,9 @@ endpoints = [
     path("runs/<uuid:run_id>/stop/", views.RunStop.as_view(), name="run_stop"),
     path("sources/<str:source>/letters/", views.SourceLetters.as_view(), name="source_letters"),
     path("receipts/", views.Receipts.as_view(), name="receipts"),
+    path("worker/records/", workers.Records.as_view(), name="worker_records"),
+    path("worker/claims/", workers.Claims.as_view(), name="worker_claims"),
+    path("worker/heartbeats/", workers.Heartbeats.as_view(), name="worker_heartbeats"),
 ]
 
 urlpatterns = [

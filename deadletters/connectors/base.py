@@ -46,6 +46,7 @@ class ImportedMessage:
         build: The version of the application that failed, if known.
         stream: Messages with the same stream name are redelivered in the order in which they failed.
         imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
+        label: Replaces `Connector.label`, if the connector has messages of several systems.
         warnings: Sentences that an operator should read before recovering the letter.
         variables: Extra names for subject rules, such as a task's `args` and `kwargs`. They are not stored.
     """
@@ -70,6 +71,7 @@ class ImportedMessage:
     build: str = ""
     stream: str | None = None
     imported_from: str = ""
+    label: str = ""
     warnings: Sequence[str] = ()
     variables: Mapping[str, Any] = field(default_factory=dict)
 

@@ -1,14 +1,63 @@
 """Record the heartbeats of the workers that capture failures."""
 
+from collections.abc import Callable, Mapping
+from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
+from django.db.models import Case, F, Q, When
 from django.db.models.functions import Now
 
+from deadletters.common.text import escape_controls, excerpt
+from deadletters.connectors.records import MAX_WARNINGS
+from deadletters.connectors.storage import MAX_BUILD_LENGTH
 from deadletters.models import SourceWorker
+from deadletters.models.sources import WORKER_TIMEOUT
+from queues.core.redaction import mask_and_truncate, mask_tokens
+
+MAX_WORKERS = 1_000
+"""The most rows for one source."""
+MAX_DESTINATIONS = 1_000
+MAX_BROKERS = 50
+
+_MAX_COUNT = 10**15  # The sum over a source's workers still fits a bigint.
 
 
-def save_heartbeat(source: str, *, worker_id: UUID, **status: Any) -> None:
-    """Create or update a worker's row. `status` holds the fields of `SourceWorker` that a worker reports."""
-    values = {**status, "last_seen_at": Now()}
-    SourceWorker.objects.update_or_create(source=source, worker_id=worker_id, defaults=values)
+def _clean(text: str, limit: int = 1_000) -> str:
+    return escape_controls(mask_and_truncate(text, limit))
+
+
+_CLEANERS: Mapping[str, Callable[[Any], Any]] = {
+    "name": lambda name: _clean(name, 200),
+    # Builds and destinations are compared with those of letters, so they are stored in the same way.
+    "build": lambda build: excerpt(mask_tokens(build), MAX_BUILD_LENGTH),
+    "destinations": lambda names: [excerpt(mask_tokens(name), 1_000) for name in names[:MAX_DESTINATIONS]],
+    "brokers": lambda addresses: [_clean(address) for address in addresses[:MAX_BROKERS]],
+    "warnings": lambda warnings: [_clean(warning) for warning in warnings[:MAX_WARNINGS]],
+    **dict.fromkeys(["spooled", "refused", "dropped"], lambda count: min(max(count, 0), _MAX_COUNT)),
+    "is_stopped": bool,
+}
+
+
+def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_TIMEOUT, **status: Any) -> None:
+    """Create or update a worker's row.
+
+    Args:
+        source: The name of the remote source or the connector.
+        worker_id: The id of this run of the worker.
+        max_gap: After a longer time without a request, `connected_since` starts again.
+        status: Fields of `SourceWorker` that the worker has reported. They are truncated, escaped and masked.
+    """
+    values = {name: _CLEANERS[name](value) for name, value in status.items()}
+    workers = SourceWorker.objects.filter(source=source)
+    connected_since = Case(When(last_seen_at__lt=Now() - max_gap, then=Now()), default=F("connected_since"))
+    if workers.filter(worker_id=worker_id).update(**values, last_seen_at=Now(), connected_since=connected_since):
+        return
+    SourceWorker.objects.bulk_create(
+        [SourceWorker(source=source, worker_id=worker_id, **values)], ignore_conflicts=True
+    )
+    # Live workers are kept first, and then those that have lost records, which must stay visible.
+    is_live = Q(is_stopped=False, last_seen_at__gt=Now() - WORKER_TIMEOUT)
+    ranked = workers.order_by(Case(When(is_live, then=0), When(dropped__gt=0, then=1), default=2), "-last_seen_at")
+    if surplus := list(ranked.values_list("pk", flat=True)[MAX_WORKERS:]):
+        workers.filter(pk__in=surplus).exclude(worker_id=worker_id).delete()

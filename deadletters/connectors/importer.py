@@ -120,7 +120,7 @@ def _import_batches(
                 _save_warnings(state, warnings, keep_since=started_at - WARNING_LIFETIME)
             # A batch is stored even if the lease was lost, because returning it to a broker counts as a delivery.
             with transaction.atomic(durable=True):
-                result.counts += _store(connector, batch)
+                result.counts += store_records(connector, batch)
                 if batch.cursor is not None:
                     state.update(cursor=batch.cursor)
             if batch.acknowledge:
@@ -170,16 +170,17 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
         RuntimeError: A transaction is already open, so the batch would not be committed on return.
     """
     with transaction.atomic(durable=True):
-        return _store(connector, batch)
+        return store_records(connector, batch)
 
 
-def _store(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
+def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
+    """Store a batch in the caller's transaction, and count its messages by outcome."""
     receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
     if batch.successes or (batch.messages and receipts):
         lock_imports(connector, batch.messages)
     if batch.messages and receipts:
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
-        tokens = find_tokens([*(each.token for each in batch.messages), *(each.token for each in receipts)])
+        tokens = find_tokens([*(each.token for each in batch.messages), *(each.token for each in receipts)], connector)
         list(DeadLetter.objects.filter(pk__in=[each.dead_letter_id for each in tokens.values()]).locked().values("pk"))
     stored = store_or_salvage(connector, batch.messages)
     store_receipts(connector, receipts)

@@ -26,7 +26,8 @@ SELECT t.secret, t.id, t.cycle, t.occurrence_number, t.item_id,
        l.dead_letter_id, l.source_table, l.message_type, l.first_dead_lettered_at,
        (SELECT max(s.succeeded_at) FROM deadletters_recovery_tokens s
          WHERE s.dead_letter_id = l.dead_letter_id AND s.edited_version IS NOT DISTINCT FROM t.edited_version
-           AND l.origin IS NOT NULL)
+           AND l.origin IS NOT NULL),
+       EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = l.source_table)
   FROM unnest(%s::uuid[]) AS presented(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = presented.secret LIMIT 1) t
  CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
@@ -49,6 +50,7 @@ class IssuedToken(NamedTuple):
     message_type: str
     first_failed_at: datetime
     succeeded_at: datetime | None
+    is_remote: bool
 
     def is_valid_for(self, connector: Connector) -> bool:
         """Return True if the connector can see what becomes of this letter's message."""
@@ -56,7 +58,7 @@ class IssuedToken(NamedTuple):
             return True
         if not connector.polls:  # Reports and files say whatever their author likes.
             return False
-        if self.source == OUTBOX:
+        if self.source == OUTBOX or self.is_remote:
             return not connector.runs_in_consumers
         owner = get_connectors().get(self.source)
         return owner is not None and owner.polls and owner.runs_in_consumers != connector.runs_in_consumers

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from typing import Any
 from uuid import UUID
 
+from deadletters.client.messages import ORIGINAL_PROPERTY
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import Failure
 from deadletters.common.text import excerpt
@@ -73,6 +74,14 @@ def read_fields(values: Mapping[str, Any], types: Mapping[str, type], required: 
     return fields
 
 
+def read_uuid(values: Mapping[str, Any], name: str) -> UUID:
+    """Return a required UUID. Raises ValueError."""
+    with suppress(ValueError):
+        if isinstance(values.get(name), str):
+            return UUID(values[name])
+    raise ValueError(f'"{name}" must be a UUID')
+
+
 def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, Any]:
     """Return the arguments of `ImportedMessage` that files and records share. Raises ValueError.
 
@@ -108,13 +117,15 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     # Some languages send every field that they know, as null.
     has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
     message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
+    properties = _decode_typed(values, "properties")
     return ImportedMessage(
         **message,
+        label="Celery" if isinstance(properties.get(ORIGINAL_PROPERTY), dict) else "",
         identity=values.get("id") or record["record_id"],
         failure_id=record["record_id"],
         unrecoverable_reason="" if message["destination"] else "The worker did not report its destination.",
         headers=_decode_typed(values, "headers"),
-        properties=_decode_typed(values, "properties"),
+        properties=properties,
         reason=values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN,
         is_rejected=values.get("is_rejected", False),
         imported_from=values.get("worker", ""),

@@ -9,11 +9,10 @@ from django.db import DataError, Error
 
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import Failure
-from deadletters.common.tokens import TOKEN_PATTERN
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.storage import StoredMessage, store_messages
 from queues.core.outcomes import FailureReason
-from queues.core.redaction import mask_and_truncate
+from queues.core.redaction import mask_and_truncate, mask_tokens
 
 log = structlog.get_logger(__name__)
 
@@ -46,7 +45,7 @@ def _split(message: ImportedMessage, problem: str) -> Iterator[ImportedMessage]:
     values = {field.name: getattr(message, field.name) for field in fields(message)}
     body = values.pop("body")
     values |= {"token": None, "variables": None, "failure": getattr(message.failure, "text", None)}
-    content = TOKEN_PATTERN.sub("", json.dumps(typed_json.encode(values))).encode() + b"\n"
+    content = mask_tokens(json.dumps(typed_json.encode(values))).encode() + b"\n"
     content += body if isinstance(body, bytes) else ascii(body).encode()
     starts = range(0, len(content), PART_BYTES)
     for number, start in enumerate(starts, 1):

@@ -22,7 +22,7 @@ from deadletters.common import typed_json
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.text import excerpt, excerpt_ends
-from deadletters.common.tokens import TOKEN_HEADER, TOKEN_PATTERN, parse_token
+from deadletters.common.tokens import TOKEN_HEADER, parse_token
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.broker_tasks import decompress, identify_task
 from deadletters.connectors.receipts import IssuedToken, find_tokens
@@ -30,7 +30,7 @@ from deadletters.connectors.sightings import BROKER, WORKER, Sightings
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
-from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RecoveryStatus
+from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RecoveryStatus, RemoteSource
 from deadletters.parsing.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from queues import hooks
@@ -39,8 +39,10 @@ from queues.core.exceptions import InvalidMessage
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
 from queues.core.outcomes import Cause
 from queues.core.payloads import build_placeholder, encode_bytes
-from queues.core.redaction import MASK
+from queues.core.redaction import mask_tokens
 from queues.store.arrays import uuid_array
+
+MAX_BUILD_LENGTH = 150
 
 _NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 _MAX_INTEGER = 2**31 - 1
@@ -52,6 +54,7 @@ _MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100
 _AWAITING_RECOVERY = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
 
 SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."
+COPY_WARNING = "This task also has a letter from its broker's dead-letter queue. Recover only one of the two."
 
 _FIND_LETTERS_SQL = """
 SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destination,
@@ -63,6 +66,7 @@ SELECT l.dead_letter_id, l.source_table, l.source_id, l.message_type, l.destinat
        l.last_recovery_at, l.current_item_id, l.recovery_status, l.origin ? 'is_rejected'
   FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
+   AND l.source_table = coalesce(%s, l.source_table)
  ORDER BY l.dead_letter_id
    FOR UPDATE OF l
 """
@@ -228,12 +232,16 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         pending = _store_distinct(connector, pending, results)
 
     successes = MessageSuccess.objects.filter(source_id__in=[entry.source_ids[0] for entry in entries])
+    successes = successes.filter(Q(connector=connector.name) | ~Q(connector__in=RemoteSource.objects.values("name")))
     sources = dict(successes.values_list("source_id").annotate(names=ArrayAgg("connector")))
-    _warn_about_success(
-        results[entry.index].dead_letter_id
+    succeeded = [
+        entry
         for entry in entries
         if (names := sources.get(entry.source_ids[0])) and (connector.name in names or entry.side == BROKER)
-    )
+    ]
+    _add_warning((results[entry.index].dead_letter_id for entry in succeeded), SUCCESS_WARNING)
+    if not connector.polls:
+        _add_warning((results[entry.index].dead_letter_id for entry in _find_broker_copies(entries)), COPY_WARNING)
 
     counts = Counter(result.outcome for result in results.values())
     if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:
@@ -251,8 +259,32 @@ def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> N
     """Keep other transactions from storing the same messages. Call it before locking any letter."""
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
-        if connector.runs_in_consumers or any(_identify_broker_task(connector, message) for message in messages):
+        # A broker can have the same task as any worker, but the workers of two sources have nothing in common.
+        if connector.runs_in_consumers:
+            cursor.execute("SELECT pg_advisory_xact_lock_shared(hashtext('deadletters_import_tasks'))")
+        elif any(_identify_broker_task(connector, message) for message in messages):
             cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import_tasks'))")
+
+
+def try_lock_source(connector: Connector) -> bool:
+    """Take the first lock of `lock_imports`, or return False if another transaction has it."""
+    sql = "SELECT pg_try_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))"
+    return bool(fetch_all(sql, [connector.name])[0][0])
+
+
+def _find_broker_copies(entries: Sequence[_Entry]) -> list[_Entry]:
+    """Return the rejected tasks that already have a broker's letter, which a remote source may not change."""
+    rejected = [entry for entry in entries if entry.message.is_rejected]
+    if not rejected:
+        return []
+    ids = _find_imported([source_id for entry in rejected for source_id in entry.source_ids])
+    letters = DeadLetter.objects.filter(pk__in=ids, origin__side=BROKER).unrecovered()
+    keys = {(letter.source_id, (letter.origin or {})["digest"]) for letter in letters.only("source_id", "origin")}
+    return [entry for entry in rejected if any((source_id, entry.digest) in keys for source_id in entry.source_ids)]
+
+
+def _find_imported(source_ids: Sequence[UUID]) -> list[UUID]:
+    return [row[0] for row in fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])]
 
 
 def _identify_broker_task(connector: Connector, message: ImportedMessage) -> tuple[str, str] | None:
@@ -275,18 +307,20 @@ def record_successes(connector: Connector, identities: Sequence[str]) -> None:
         unique_fields=["source_id", "connector"],
         update_fields=["imported_at"],
     )
-    ids = [row[0] for row in fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])]
-    sources = Q(source_table=connector.name) | (Q(origin__side=BROKER) if connector.runs_in_consumers else Q())
-    _warn_about_success(DeadLetter.objects.filter(sources, pk__in=ids).values_list("pk", flat=True))
+    sources = Q(source_table=connector.name)
+    if connector.runs_in_consumers and connector.polls:
+        sources |= Q(origin__side=BROKER)
+    letters = DeadLetter.objects.filter(sources, pk__in=_find_imported(source_ids))
+    _add_warning(letters.values_list("pk", flat=True), SUCCESS_WARNING)
 
 
-def _warn_about_success(letter_ids: Iterable[UUID]) -> None:
+def _add_warning(letter_ids: Iterable[UUID], warning: str) -> None:
     letters = DeadLetter.objects.filter(pk__in=list(letter_ids), origin__isnull=False).unrecovered()
     for letter_id, stored_origin in letters.locked().values_list("pk", "origin"):
         origin = stored_origin or {}
-        if SUCCESS_WARNING not in (warnings := origin.get("warnings", [])):
+        if warning not in (warnings := origin.get("warnings", [])):
             DeadLetter.objects.filter(pk=letter_id).update(
-                origin={**origin, "warnings": [SUCCESS_WARNING, *warnings]},
+                origin={**origin, "warnings": [warning, *warnings]},
                 next_recovery_at=None,
                 row_version=F("row_version") + 1,
             )
@@ -307,9 +341,10 @@ class _Letters:
     def __init__(self, connector: Connector, entries: Sequence[_Entry]) -> None:
         token_ids = [entry.token.dead_letter_id for entry in entries if entry.token]
         source_ids = [source_id for entry in entries if entry.identity or entry.side for source_id in entry.source_ids]
-        letters = [
-            _Letter(*row) for row in fetch_all(_FIND_LETTERS_SQL, [uuid_array(token_ids), uuid_array(source_ids)])
-        ]
+        # Reports and files say whatever their author likes, so they never reach the letters of another source.
+        only_source = None if connector.polls else connector.name
+        rows = fetch_all(_FIND_LETTERS_SQL, [uuid_array(token_ids), uuid_array(source_ids), only_source])
+        letters = [_Letter(*row) for row in rows]
         self.connector = connector
         self.by_id = {letter.id: letter for letter in letters}
         self.own = {letter.source_id: letter for letter in letters if letter.source == connector.name}
@@ -414,7 +449,7 @@ class _Serializer:
         if f'{{"{typed_json.APPROXIMATE}":' in json.dumps(metadata):
             warnings.append("A header or property could not be stored exactly. Recovery sends it as text.")
         origin = {
-            "label": self.connector.label,
+            "label": message.label or self.connector.label,
             "identity": entry.identity,
             "digest": entry.digest,
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
@@ -430,7 +465,7 @@ class _Serializer:
         return {
             # Leaves room for the truncation marker within the limits of the outbox and of builds.
             "message_type": self.excerpt(message.type, _MAX_TYPE_LENGTH) or "unknown",
-            "generation": self.excerpt(TOKEN_PATTERN.sub(MASK, message.build), 150),
+            "generation": self.excerpt(mask_tokens(message.build), MAX_BUILD_LENGTH),
             "destination": destination,
             "stream_id": uuid5(_NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
             "event_data": event_data,
@@ -453,8 +488,8 @@ class _Serializer:
         if key not in self.errors:
             detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
             failure = Failure(
-                message=excerpt(TOKEN_PATTERN.sub(MASK, original.message), limits.message),
-                trace=excerpt_ends(TOKEN_PATTERN.sub(MASK, original.trace), limits.trace),
+                message=excerpt(mask_tokens(original.message), limits.message),
+                trace=excerpt_ends(mask_tokens(original.trace), limits.trace),
                 detail=to_json_safe(original.detail, detail_limit),
             )
             custom_key = failure.detail.get(CUSTOM_KEY)

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Sequence
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 from uuid import UUID
 
 from deadletters.common import typed_json
@@ -31,6 +31,11 @@ SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'id
    AND (%(max_bytes)s::bigint IS NULL OR l.envelope_bytes + octet_length(l.metadata::text) <= %(max_bytes)s)
 """  # noqa: S608 - built from constants
 
+_SECRETS_SQL = """
+SELECT t.dead_letter_id, t.cycle, t.secret
+  FROM unnest(%s::uuid[], %s::integer[]) AS m(letter, cycle), deadletters_get_token(m.letter, m.cycle) t
+"""
+
 
 class _Letter(NamedTuple):
     source: str
@@ -41,6 +46,12 @@ class _Letter(NamedTuple):
     body: bytes
     is_edited: bool
     was_sent: bool
+
+
+def find_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:
+    """Return the secret of the token for each pair of a letter's id and a delivery cycle that has one."""
+    rows = fetch_all(_SECRETS_SQL, [uuid_array([pk for pk, _ in cycles if pk]), [cycle for pk, cycle in cycles if pk]])
+    return {(pk, cycle): secret for pk, cycle, secret in rows}
 
 
 def load_letters(secrets: Sequence[UUID], max_bytes: int | None = None) -> dict[UUID, _Letter]:

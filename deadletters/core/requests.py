@@ -7,6 +7,7 @@ from collections.abc import Collection
 from http import HTTPStatus
 from urllib.parse import parse_qsl
 
+from django.core.exceptions import RequestDataTooBig
 from django.http import HttpRequest, RawPostDataException
 from django.utils.translation import gettext as _
 
@@ -17,18 +18,23 @@ MULTIPART = "multipart/form-data"
 FORM_TYPES = (URLENCODED, MULTIPART)
 
 
-def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
-    """Read the body of a request. An empty body is accepted with any content type.
+def check_body(request: HttpRequest, content_types: Collection[str], *, max_bytes: int | None = None) -> bytes:
+    """Read and return the body of a request. An empty body is accepted with any content type.
+
+    `max_bytes` replaces DATA_UPLOAD_MAX_MEMORY_SIZE. With it, `request.body` cannot be used afterwards.
 
     Raises:
         UnreadableBody: The body has no length (411); has another type, is compressed or is a multipart form that a
             middleware has consumed (415); or is incomplete or a malformed form (400).
-        RequestDataTooBig: The body exceeds DATA_UPLOAD_MAX_MEMORY_SIZE.
+        RequestDataTooBig: The body exceeds the limit.
     """
     malformed = UnreadableBody(HTTPStatus.BAD_REQUEST, "parse_error", _("The body is incomplete or malformed."))
     try:
         length = int(request.META.get("CONTENT_LENGTH") or 0)
-        body = request.body
+        if max_bytes is None:
+            body = request.body
+        elif length > max_bytes or len(body := request.read(max_bytes + 1)) > max_bytes:
+            raise RequestDataTooBig
         is_dropped = not body and _has_unread_body(request)
     except RawPostDataException as error:
         if request.content_type != MULTIPART:
@@ -45,7 +51,7 @@ def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
     if not 0 <= length <= len(body):
         raise malformed
     if not body:
-        return
+        return body
     if request.content_type not in content_types or request.headers.get("Content-Encoding", "identity") != "identity":
         raise _unsupported_type(content_types)
 
@@ -59,6 +65,7 @@ def check_body(request: HttpRequest, content_types: Collection[str]) -> None:
             parse_qsl(body.decode(), strict_parsing=True, errors="strict")
         except ValueError as error:
             raise malformed from error
+    return body
 
 
 def _unsupported_type(content_types: Collection[str]) -> UnreadableBody:

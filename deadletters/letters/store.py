@@ -13,11 +13,10 @@ from django.db.models.fields.json import KT
 from uuid_utils.compat import uuid7
 
 from deadletters.common.tokens import format_token
-from deadletters.connectors.registry import get_connectors
+from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.subjects import add_subjects, has_subject_rules
-from deadletters.connectors.transport import load_letters
+from deadletters.connectors.transport import find_secrets, load_letters
 from deadletters.core import wakeups
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
 from queues import outbox
@@ -28,16 +27,11 @@ from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import read_metadata
 from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
-from queues.store.arrays import uuid_array
 from queues.store.bodies import load_bodies
 
 _BODY_SQL = """
 SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
   FROM wh_dead_letters WHERE dead_letter_id = %s
-"""
-_TOKENS_SQL = """
-SELECT t.dead_letter_id, t.cycle, t.secret
-  FROM unnest(%s::uuid[], %s::integer[]) AS m(letter, cycle), deadletters_get_token(m.letter, m.cycle) t
 """
 
 
@@ -121,9 +115,9 @@ class Store:
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
     ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
         """Return the token of each delivery cycle, with its letter if a connector is about to redeliver that."""
-        rows = fetch_all(_TOKENS_SQL, [uuid_array([pk for pk, _ in cycles]), [cycle for _, cycle in cycles]])
-        letters = load_letters([secret for _, _, secret in rows], max_bytes)
-        return {(pk, cycle): LoadedRecovery(format_token(secret), letters.get(secret)) for pk, cycle, secret in rows}
+        secrets = find_secrets(cycles)
+        letters = load_letters(list(secrets.values()), max_bytes)
+        return {key: LoadedRecovery(format_token(secret), letters.get(secret)) for key, secret in secrets.items()}
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""
@@ -200,7 +194,7 @@ def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
     """Map the id of each letter that went to another system to its state; see `deadletters_settle_redelivered`."""
     if not letter_ids:
         return {}
-    connectors = get_connectors()
+    connectors = load_all_connectors()
     letters = DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", "source_table", "destination")
     return {
         letter_id: "awaits_receipt" if source in connectors and connectors[source].sends_receipts else "redelivered"

@@ -5,6 +5,7 @@ from typing import Any
 
 from django.db import connection, transaction
 
+from deadletters.connectors.remote import claims
 from deadletters.core import wakeups
 
 LOST_AFTER = timedelta(minutes=5)
@@ -26,9 +27,15 @@ _SWEEPS = (
 
 
 def sweep() -> int:
-    """End blocked, overdue, unclaimed and lost recoveries, and return their number."""
+    """End blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
     params: dict[str, Any] = {"limit": BATCH_ROWS, "unclaimed_after": UNCLAIMED_AFTER, "lost_after": LOST_AFTER}
     total = 0
+    for _ in range(MAX_BATCHES):
+        with transaction.atomic():
+            count = claims.end_abandoned(BATCH_ROWS)
+        total += count
+        if count < BATCH_ROWS:
+            break
     for sql in _SWEEPS:
         for _ in range(MAX_BATCHES):
             with transaction.atomic(), connection.cursor() as cursor:

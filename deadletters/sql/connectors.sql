@@ -38,6 +38,7 @@ BEGIN
     SELECT array_agg(w.dead_letter_id) INTO v_unsent
       FROM wh_outbox w, deadletters_get_token(w.dead_letter_id, w.cycle) t
      WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND w.lease_token IS NULL AND NOT w.suspect
+       AND (starts_with(w.destination, '{{remote_prefix}}') AND w.attempts > 0) IS NOT TRUE  -- A lost worker had claimed it.
        AND num_nonnulls(t.sent_at, t.failed_at, t.confirmed_at) = 0
        AND NOT EXISTS (SELECT FROM wh_streams s
                         WHERE s.queue = 'wh_outbox' AND s.stream_id = w.stream_id AND s.lease_token IS NOT NULL);
@@ -211,18 +212,27 @@ END $$;
 
 -- Inserts an outbox message that redelivers each imported letter through its connector. The body stays in the letter.
 --
+-- The message of a remote source waits for a worker of that source; see remote.sql. It uses an attempt only if that
+-- worker is lost, which says nothing about a canary.
+--
 -- p_messages: as for deadletters_emit_wh_outbox. Only those whose source is 'connector' are used.
+-- p_generation: the build of a replay. If a worker of a remote source has that build, no other may claim the message.
 -- Returns the ids of the letters. The caller has locked them.
-CREATE FUNCTION deadletters_emit_redeliveries(p_messages jsonb, p_now timestamptz) RETURNS SETOF uuid
+CREATE FUNCTION deadletters_emit_redeliveries(p_messages jsonb, p_generation text, p_now timestamptz) RETURNS SETOF uuid
 LANGUAGE sql AS $$
     INSERT INTO wh_outbox (message_id, message_type, destination, event_data, stream_id, cycle, max_attempts,
-                           scheduled_for, dead_letter_id, recovery_item_id)
-    SELECT gen_random_uuid(), l.message_type, 'connector:' || l.source_table,
-           jsonb_build_object('dead_letter_id', l.dead_letter_id, 'destination', l.destination), l.stream_id,
-           l.cycle + 1, CASE WHEN item.is_canary THEN 1 ELSE 3 END, p_now, l.dead_letter_id, s.item_id
+                           scheduled_for, dead_letter_id, recovery_item_id, only_generation)
+    SELECT gen_random_uuid(), l.message_type, coalesce('{{remote_prefix}}' || remote.name, 'connector:' || l.source_table),
+           jsonb_strip_nulls(jsonb_build_object(
+               'dead_letter_id', l.dead_letter_id, 'destination', l.destination,
+               'broker', CASE WHEN remote.name IS NOT NULL THEN l.metadata #>> '{properties, deadletters, broker}' END)),
+           CASE WHEN remote.name IS NULL THEN l.stream_id END, l.cycle + 1,
+           CASE WHEN item.is_canary AND remote.name IS NULL THEN 1 ELSE 3 END, p_now, l.dead_letter_id, s.item_id,
+           (SELECT k.build FROM deadletters_source_workers k WHERE k.source = remote.name AND k.build = p_generation LIMIT 1)
       FROM jsonb_to_recordset(p_messages) AS s(dead_letter_id uuid, item_id uuid, source text)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l
       LEFT JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = s.item_id LIMIT 1) item ON true
+      LEFT JOIN deadletters_remote_sources remote ON remote.name = l.source_table
      WHERE s.source = 'connector'
      ORDER BY item.position
     RETURNING dead_letter_id

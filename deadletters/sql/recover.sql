@@ -94,7 +94,7 @@ BEGIN
         v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_perspective_events(v_eligible, p_generation, p_now));
     END IF;
     IF 'connector' = ANY (v_sources) THEN
-        v_sent := v_sent || ARRAY(SELECT deadletters_emit_redeliveries(v_eligible, p_now));
+        v_sent := v_sent || ARRAY(SELECT deadletters_emit_redeliveries(v_eligible, p_generation, p_now));
     END IF;
 
     UPDATE wh_dead_letters l

@@ -13,6 +13,9 @@ from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 CONNECTOR_PREFIX = "connector:"
 """Outbox destinations with this prefix are reserved for redelivering letters that came from other systems."""
 
+REMOTE_PREFIX = f"{CONNECTOR_PREFIX}remote:"
+"""Drainers skip the destinations with this prefix. The workers of other services claim their messages over HTTP."""
+
 ALREADY_APPLIED = "The perspective has already applied this event."
 """The skip reason that tells the store an event is part of its perspective, although its letter is not recovered."""
 

@@ -166,6 +166,36 @@ def measure_depth(text: str, *, enough: int = sys.maxsize) -> int:
     return deepest
 
 
+def fold_nested(text: str, *, depth: int, max_tokens: int = sys.maxsize) -> tuple[str, list[str]]:
+    """Cut the arrays and objects that lie within `depth` others out of JSON text, without parsing it.
+
+    Returns:
+        The text with `[n]` in the place of the nth part, and the parts.
+
+    Raises:
+        OverflowError: The text has more than `max_tokens` strings and brackets.
+    """
+    outline: list[str] = []
+    parts: list[str] = []
+    level = start = 0
+    for count, match in enumerate(_STRING_OR_BRACKET.finditer(text)):
+        if count >= max_tokens:
+            raise OverflowError(f"the JSON has more than {max_tokens:,} strings and brackets")
+        index = match.start()
+        if text[index] in "[{":
+            if level == depth:
+                outline.append(text[start:index])
+                start = index
+            level += 1
+        elif text[index] != '"':
+            level -= 1
+            if level == depth:
+                outline.append(f"[{len(parts)}]")
+                parts.append(text[start : index + 1])
+                start = index + 1
+    return "".join(outline) + (text[start:] if level <= depth else ""), parts
+
+
 def exceeds_depth(text: str, limit: int) -> bool:
     """Return True if JSON text has more than `limit` levels of nesting."""
     return text.count("[") + text.count("{") > limit and measure_depth(text, enough=limit) > limit

@@ -205,9 +205,16 @@ def mask(value: Any, _depth: int = MAX_DEPTH) -> Any:
     return mask_text(value) if isinstance(value, str) else value
 
 
+def mask_tokens(text: str) -> str:
+    """Mask recovery tokens and source tokens, and nothing else."""
+    if "dlr_" in text:
+        text = TOKEN_PATTERN.sub(MASK, text)
+    return SOURCE_TOKEN_PATTERN.sub(MASK, text) if "dls_" in text else text
+
+
 def mask_key(key: Any) -> Any:
-    """Mask a recovery token in a field name. Other rules do not apply, because names must stay distinct."""
-    return TOKEN_PATTERN.sub(MASK, key) if isinstance(key, str) and "dlr_" in key else key
+    """Mask a token in a field name. Other rules do not apply, because names must stay distinct."""
+    return mask_tokens(key) if isinstance(key, str) else key
 
 
 def mask_subject(subject_type: str, subject_id: str) -> str:
@@ -240,10 +247,7 @@ def mask_text(text: str, _decodings: int = _MAX_DECODINGS) -> str:
         text = _BEARER_TOKEN.sub(keep_prefix, text)
     if "eyJ" in text:
         text = _JSON_WEB_TOKEN.sub(lambda match: MASK if match["claims"] else match[0], text)
-    if "dlr_" in text:
-        text = TOKEN_PATTERN.sub(MASK, text)
-    if "dls_" in text:
-        text = SOURCE_TOKEN_PATTERN.sub(MASK, text)
+    text = mask_tokens(text)
     if "://" in text:
         text = _URL_CREDENTIALS.sub(keep_prefix, text)
     text = _CARD_NUMBER.sub(_mask_card_number, text)

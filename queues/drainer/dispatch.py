@@ -11,6 +11,7 @@ from queues import heartbeat, hooks, outbox, perspectives
 from queues.conf import conf, dead_letter_store
 from queues.core import tracing
 from queues.core.calling import call
+from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.messages import Message, MessageMeta
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
@@ -38,7 +39,9 @@ def get_lane_names(queue: Queue) -> Sequence[str]:
     """Return the lanes of a queue that this process can deliver."""
     if queue.perspective:
         return [queue.perspective]
-    return registry.types() if queue.source == INBOX else claims.list_lanes(queue)
+    if queue.source == INBOX:
+        return registry.types()
+    return [lane for lane in claims.list_lanes(queue) if not lane.startswith(REMOTE_PREFIX)]
 
 
 def find_unhandled_lanes(queue: Queue) -> dict[str, list[ClaimKind]]:

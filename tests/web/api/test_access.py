@@ -15,8 +15,9 @@ from deadletters.api.urls import urlpatterns
 from deadletters.core import permissions
 from deadletters.models import OperatorAction
 from tests.support import shell
-from tests.support.access_table import API_RULES
+from tests.support.access_table import API_RULES, WORKER_API_RULES
 from tests.support.api import ROOT, APIClient
+from tests.support.protocol import RemoteWorker
 
 PERMISSIONS = {permissions.VIEW, permissions.TRIAGE, permissions.RECOVER, permissions.REPORT}
 ENDPOINTS = [url for url in urlpatterns if url.name]
@@ -34,7 +35,17 @@ def get_status(client, token: str) -> int:
 def test_access_table_lists_every_operation():
     methods = {url.name: set(url.callback.cls().allowed_methods) - {"HEAD"} for url in ENDPOINTS}
 
-    assert methods == {name: set(rules) for name, rules in API_RULES.items()}
+    assert methods == {name: set(rules) for name, rules in API_RULES.items()} | WORKER_API_RULES
+
+
+def test_tokens_of_users_and_of_sources_work_only_on_their_own_urls(api, admin_client):
+    worker = RemoteWorker()
+
+    responses = [worker.client.generic(method, ROOT + PATHS[name]) for name, method in OPERATIONS]
+    responses += [api.request("POST", PATHS[name]) for name in WORKER_API_RULES]
+    responses += [admin_client.post(ROOT + PATHS[name]) for name in WORKER_API_RULES]
+
+    assert {(response.status_code, response["WWW-Authenticate"]) for response in responses} == {(401, "Bearer")}
 
 
 @pytest.mark.parametrize(("method", "path"), [("GET", "letters/nope/"), ("POST", "nope/")])

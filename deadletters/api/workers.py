@@ -1,0 +1,242 @@
+"""The endpoints for the workers of remote sources. See `docs/reference/protocol.md`.
+
+Workers call them all the time, so the serializers here only describe them, and `read_fields` validates the requests.
+"""
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import wraps
+from http import HTTPStatus
+from typing import Any
+
+import structlog
+from django.contrib.auth.models import AnonymousUser
+from django.core.exceptions import RequestDataTooBig, ValidationError
+from django.db import InterfaceError, OperationalError, transaction
+from django.http import HttpResponse, JsonResponse
+from django.utils.translation import gettext as _
+from rest_framework import serializers
+from rest_framework.authentication import BaseAuthentication, get_authorization_header
+from rest_framework.exceptions import AuthenticationFailed, ParseError
+from rest_framework.request import Request
+from rest_framework.serializers import (
+    BooleanField,
+    CharField,
+    ChoiceField,
+    DictField,
+    IntegerField,
+    ListField,
+    UUIDField,
+)
+
+from deadletters.api import bodies
+from deadletters.api.base import Endpoint, Operation
+from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
+from deadletters.conf import conf
+from deadletters.connectors.records import read_fields, read_uuid
+from deadletters.connectors.remote import batches, claims, tokens
+from deadletters.core.requests import check_body
+from deadletters.core.timeouts import statement_timeout
+from queues.conf import conf as queues_conf
+
+log = structlog.get_logger(__name__)
+
+MAX_STATUS_BYTES = 1024 * 1024
+"""The limit for claims and heartbeats."""
+RECORD_OVERHEAD_BYTES = 16 * 1024 * 1024
+DEFAULT_CLAIM_SIZE = 100
+
+_STATUS_FIELDS: Mapping[str, type] = {
+    **dict.fromkeys(["name", "build"], str),
+    **dict.fromkeys(["destinations", "brokers", "warnings"], list),
+    **dict.fromkeys(["spooled", "refused", "dropped"], int),
+    "is_stopped": bool,
+}
+
+
+class SourceAuthentication(BaseAuthentication):
+    """Reads `Authorization: Bearer TOKEN`. The source becomes `request.auth`, and there is no user."""
+
+    def authenticate(self, request: Request) -> Any:
+        scheme, _space, token = get_authorization_header(request).decode("latin-1").partition(" ")
+        if scheme.lower() == "bearer" and (source := tokens.authenticate(token.strip())):
+            return AnonymousUser(), source
+        raise AuthenticationFailed(_("This URL needs a valid token of a source, from the Sources page."))
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkerOperation(Operation):
+    """Passes the name of the token's source and the request's body to the method, which opens its own transactions."""
+
+    permissions: Sequence[str] = ()
+    get_max_bytes: Callable[[], int] = lambda: MAX_STATUS_BYTES
+
+    def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
+        @wraps(method)
+        def wrapper(view: Endpoint, request: Request) -> HttpResponse:
+            body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
+            return JsonResponse(method(view, request.auth.name, body))
+
+        wrapper.operation = self  # type: ignore[attr-defined]
+        return wrapper
+
+
+class WorkerEndpoint(Endpoint):
+    authentication_classes = (SourceAuthentication,)
+
+    @classmethod
+    def as_view(cls, **options: Any) -> Any:
+        # With ATOMIC_REQUESTS, a busy source would lose its acknowledgements, and locks would be held out of order.
+        return transaction.non_atomic_requests(super().as_view(**options))
+
+    def handle_exception(self, exc: Exception) -> HttpResponse:
+        if isinstance(exc, batches.SourceBusy):
+            message = _("Another request is storing failures of this source. Send the records again.")
+            return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "busy", message, seconds=1)
+        if isinstance(exc, OperationalError | InterfaceError):
+            log.warning("worker_request_failed", error=type(exc.__cause__ or exc).__name__)
+            message = _("The database is unavailable or took too long. Send the request again.")
+            return retry_response(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message, seconds=RETRY_AFTER_SECONDS)
+        return super().handle_exception(exc)
+
+
+class Record(bodies.Report):
+    """A failure, a receipt, a success or an acknowledgement. The protocol's reference lists the fields of each kind."""
+
+    record_id = CharField(help_text="Unique among the source's records, and the same whenever the record is sent.")
+    kind = ChoiceField(["failure", "receipt", "success", "acknowledgement"])
+    id = CharField(required=False, allow_null=True, help_text="The sender's id for the message.")
+    type = CharField(required=False)
+    destination = CharField(required=False, allow_null=True, help_text="The queue for which it can be claimed.")
+    stream = None
+    reason = IntegerField(required=False)
+    warnings = ListField(child=CharField(), required=False)
+    worker = CharField(required=False)
+    is_rejected = BooleanField(required=False)
+    succeeded_at = serializers.DateTimeField(required=False)
+    claim_id = UUIDField(required=False)
+    recovery_id = UUIDField(required=False)
+    outcome = ChoiceField(claims.OUTCOMES, required=False)
+
+
+class RecordBatch(serializers.Serializer):
+    records = ListField(child=Record(), max_length=batches.MAX_RECORDS)
+
+
+class RecordResult(serializers.Serializer):
+    record_id = CharField(allow_null=True)
+    outcome = ChoiceField(["stored", "refused"])
+    detail = CharField(allow_blank=True, help_text="Why the record was refused.")
+
+
+class RecordResults(serializers.Serializer):
+    results = RecordResult(many=True)
+
+
+class Claim(serializers.Serializer):
+    worker_id = UUIDField()
+    claim_id = UUIDField(help_text="Repeat it until a response arrives, and then choose a new one.")
+    destinations = ListField(child=CharField())
+    brokers = ListField(child=CharField(), required=False)
+    limit = IntegerField(min_value=1, default=DEFAULT_CLAIM_SIZE)
+
+
+class ClaimedRecovery(serializers.Serializer):
+    recovery_id = UUIDField()
+    token = CharField()
+    type = CharField()
+    id = CharField(allow_null=True)
+    destination = CharField()
+    body_base64 = CharField(allow_blank=True)
+    headers = DictField()
+    properties = DictField()
+    is_edited = BooleanField()
+
+
+class ClaimResult(serializers.Serializer):
+    recoveries = ClaimedRecovery(many=True)
+    lease_seconds = serializers.FloatField()
+    poll_seconds = serializers.FloatField()
+
+
+class Heartbeat(serializers.Serializer):
+    worker_id = UUIDField()
+    name = CharField(required=False)
+    build = CharField(required=False, allow_blank=True)
+    destinations = ListField(child=CharField(), required=False)
+    brokers = ListField(child=CharField(), required=False)
+    spooled = IntegerField(required=False)
+    refused = IntegerField(required=False)
+    dropped = IntegerField(required=False)
+    warnings = ListField(child=CharField(), required=False)
+    is_stopped = BooleanField(required=False)
+
+
+class HeartbeatResult(serializers.Serializer):
+    source = CharField()
+
+
+class Records(WorkerEndpoint):
+    @WorkerOperation(
+        id="send_records",
+        body=RecordBatch,
+        response=RecordResults,
+        get_max_bytes=lambda: 2 * queues_conf().max_payload_bytes + RECORD_OVERHEAD_BYTES,
+    )
+    def post(self, source: str, body: bytes) -> dict[str, Any]:
+        """Store failures, receipts and acknowledgements. A bad record is refused alone, and repeating is safe."""
+        try:
+            texts = batches.split_records(body)
+        except OverflowError as error:
+            raise RequestDataTooBig from error
+        except json.JSONDecodeError as error:
+            raise ParseError(_("The body must be a JSON object: %(error)s") % {"error": error.msg}) from error
+        except ValueError as error:
+            raise ValidationError(str(error)) from error
+        return {"results": batches.store_batch(source, texts)}
+
+
+class Claims(WorkerEndpoint):
+    @WorkerOperation(id="claim_recoveries", body=Claim, response=ClaimResult)
+    def post(self, source: str, body: bytes) -> dict[str, Any]:
+        """Lease the source's recoveries for some destinations. The response does not wait for new ones."""
+        types = {"destinations": list, "brokers": list, "limit": int}
+        data = _parse(body, ("worker_id", "claim_id"), types, required=("destinations",))
+        data = {"brokers": [], "limit": DEFAULT_CLAIM_SIZE, **data}
+        if data["limit"] < 1:
+            raise ValidationError(_('"limit" must be at least 1'))
+        with statement_timeout(conf().page_timeout_seconds):
+            recoveries = claims.claim(source, **data)
+        lease_seconds = queues_conf().lease_seconds
+        return {"recoveries": recoveries, "lease_seconds": lease_seconds, "poll_seconds": claims.get_poll_seconds()}
+
+
+class Heartbeats(WorkerEndpoint):
+    @WorkerOperation(id="send_heartbeat", body=Heartbeat, response=HeartbeatResult)
+    def post(self, source: str, body: bytes) -> dict[str, Any]:
+        """Report that a worker is running. A field that is left out keeps its value."""
+        status = _parse(body, ("worker_id",), _STATUS_FIELDS)
+        with statement_timeout(conf().page_timeout_seconds):
+            claims.record_contact(source, **status)
+        return {"source": source}
+
+
+def _parse(
+    body: bytes, ids: tuple[str, ...], types: Mapping[str, type], required: tuple[str, ...] = ()
+) -> dict[str, Any]:
+    """Return the known fields of a JSON object. `ids` are required UUIDs, and each list holds strings."""
+    try:
+        values = json.loads(body)
+    except (ValueError, RecursionError):
+        values = None
+    if not isinstance(values, dict):
+        raise ParseError(_("The body must be a JSON object."))
+    try:
+        fields = read_fields(values, types, required) | {name: read_uuid(values, name) for name in ids}
+    except ValueError as error:
+        raise ValidationError(str(error)) from error
+    for name, value in fields.items():
+        if isinstance(value, list) and not all(isinstance(item, str) for item in value):
+            raise ValidationError(_('"%(name)s" must be an array of strings') % {"name": name})
+    return fields

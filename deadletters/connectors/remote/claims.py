@@ -1,0 +1,261 @@
+"""Lease recoveries to the workers of a remote source, and record what became of them. See `sql/remote.sql`.
+
+A recovery is an outbox row, so timeouts, pauses and the delivery log apply to it as to any other. A worker takes the
+place of the drainer. The functions run in the caller's transaction, and lock letters before messages.
+"""
+
+import json
+from base64 import b64encode
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import timedelta
+from typing import Any, NamedTuple, Self
+from uuid import UUID, uuid4
+
+from django.db.models import Count, Exists, Min, OuterRef, Q, QuerySet, TextField, Value
+from django.db.models.fields.json import KT
+from django.db.models.functions import Coalesce, Now, Substr
+
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure
+from deadletters.common.text import excerpt, is_storable_text
+from deadletters.common.tokens import format_token
+from deadletters.connectors.heartbeats import save_heartbeat
+from deadletters.connectors.receipts import find_tokens
+from deadletters.connectors.records import read_fields, read_uuid
+from deadletters.connectors.transport import find_secrets, load_letters
+from deadletters.core.db import fetch_all
+from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource
+from queues.conf import conf
+from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
+from queues.core.redaction import mask_tokens
+from queues.core.sources import OUTBOX, Queue
+from queues.drainer import record
+from queues.drainer.delivery import Delivery, Result
+from queues.models import OutboxMessage
+from queues.store.claims import Lease
+from queues.store.controls import database_now
+
+MAX_CLAIM_SIZE = 500
+MAX_CLAIM_BYTES = 8 * 1024 * 1024
+PATIENCE = timedelta(minutes=10)
+"""How long a recovery is left to a live worker that does not acknowledge it, or to the silent workers of its broker."""
+RELEASE_DELAY = timedelta(seconds=3)
+OUTCOMES = ("published", "unconfirmed", "released", "refused")
+
+
+class Acknowledgement(NamedTuple):
+    """A worker's report of what it has done with a recovery. `outcome` is one of `OUTCOMES`."""
+
+    claim_id: UUID
+    recovery_id: UUID
+    outcome: str
+    error: str
+
+    @classmethod
+    def parse(cls, values: Mapping[str, Any]) -> Self:
+        """Read a record. Raises ValueError if it is invalid."""
+        fields = read_fields(values, {"record_id": str, "outcome": str, "error": str}, ("record_id", "outcome"))
+        if fields["outcome"] not in OUTCOMES:
+            raise ValueError(f'"outcome" must be one of {", ".join(OUTCOMES)}')
+        error = excerpt(mask_tokens(fields.get("error", "")), DEFAULT_LIMITS.message)
+        return cls(read_uuid(values, "claim_id"), read_uuid(values, "recovery_id"), fields["outcome"], error)
+
+
+def get_poll_seconds() -> float:
+    """Return how often an idle worker should claim, which is often enough to count as unbroken contact."""
+    return min(2, conf().lease_seconds / 6)
+
+
+def record_contact(source: str, worker_id: UUID, **status: Any) -> None:
+    """Save a remote worker's request as a heartbeat. After a shorter gap, a holder still has half of its lease."""
+    save_heartbeat(source, worker_id=worker_id, max_gap=conf().lease / 2, **status)
+
+
+def claim(
+    source: str, *, worker_id: UUID, claim_id: UUID, destinations: Sequence[str], brokers: Sequence[str], limit: int
+) -> list[dict[str, Any]]:
+    """Lease recoveries for LEASE_SECONDS, and return them as the protocol describes them.
+
+    A claim that already has recoveries gets the same ones again, with a new lease.
+    """
+    # This also locks the worker's row, so a repeated request waits for the first.
+    record_contact(source, worker_id, destinations=destinations, **({"brokers": brokers} if brokers else {}))
+    held = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
+    takeovers = dict.fromkeys(_lock(held), False)
+    if not takeovers:
+        names = [list(filter(is_storable_text, values)) for values in (destinations, brokers)]
+        takeovers = dict(
+            fetch_all(
+                "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s)",
+                [source, worker_id, *names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, conf().lease, PATIENCE],
+            )
+        )
+    if not takeovers:
+        return []
+
+    deliveries = _lease(takeovers, claim_id, worker_id)
+    secrets = find_secrets([(each.row.dead_letter_id, each.row.cycle) for each in deliveries])
+    letters = load_letters(list(secrets.values()))
+    recoveries, results, lost = [], [], []
+    for delivery in deliveries:
+        secret = secrets.get((delivery.row.dead_letter_id, delivery.row.cycle))
+        if secret is None or secret not in letters:  # A receipt or a new failure has overtaken the acknowledgement.
+            results.append(Result(delivery, OutcomeKind.SUCCESS, delivery.row.attempts))
+            continue
+        letter = letters[secret]
+        if letter.was_sent:
+            message = "The broker did not confirm the message. It may have arrived, so it was not sent again."
+            results.append(_end(delivery, message))
+            continue
+        if takeovers[delivery.row.message_id]:
+            delivery.row = delivery.row._replace(attempts=delivery.row.attempts + 1)
+            result = delivery.worker_lost()
+            if result.cause:
+                results.append(result)
+                continue
+            lost.append(result)
+        metadata = json.loads(letter.metadata)
+        recoveries.append(
+            {
+                "recovery_id": str(delivery.row.message_id),
+                "token": format_token(secret),
+                "type": letter.type,
+                "id": json.loads(f'"{letter.identity}"') if letter.identity else None,
+                "destination": letter.destination,
+                "body_base64": b64encode(letter.body).decode(),
+                "headers": metadata["headers"],
+                "properties": metadata["properties"],
+                "is_edited": letter.is_edited,
+            }
+        )
+    if lost:
+        rows = [OutboxMessage(pk=each.delivery.row.message_id, attempts=each.attempts) for each in lost]
+        OutboxMessage.objects.bulk_update(rows, ["attempts"])
+        record.write_log(lost)
+    if results:
+        record.write(results)
+    return recoveries
+
+
+def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> None:
+    """Record the outcomes of a source's recoveries. One that is repeated, or is not about such a recovery, is ignored.
+
+    "published" counts even if its claim has lost the recovery, which is then not handed out again.
+    """
+    rows = _get_rows(source).filter(pk__in=[each.recovery_id for each in acknowledgements])
+    if not acknowledgements or not _lock(rows):
+        return
+    states = {pk: state for pk, *state in rows.values_list("pk", "lease_token", "created_at")}
+    accepted: dict[UUID, Acknowledgement] = {}
+    for each in sorted(acknowledgements, key=lambda each: each.outcome != "published"):
+        if each.recovery_id in states and (each.outcome == "published" or each.claim_id == states[each.recovery_id][0]):
+            accepted.setdefault(each.recovery_id, each)
+    if not accepted:
+        return
+
+    max_wait = conf().transport_max_wait_seconds
+    cutoff = database_now() - timedelta(seconds=max_wait)
+    results = []
+    for delivery in _lease(accepted, uuid4(), uuid4()):
+        row = delivery.row
+        _, _, outcome, error = accepted[row.message_id]
+        failure = Failure(message=error or f'The worker reported "{outcome}" without a reason.')
+        if outcome == "published":
+            results.append(Result(delivery, OutcomeKind.SUCCESS, row.attempts + 1))
+        elif outcome == "unconfirmed":  # The next claim reopens the letter, unless a receipt arrives first.
+            results.append(Result(delivery, OutcomeKind.UNCONFIRMED, row.attempts + 1, failure=failure))
+        elif outcome == "refused":
+            results.append(_end(delivery, failure.message))
+        elif states[row.message_id][1] < cutoff:
+            results.append(_end(delivery, f"The message was not published within {max_wait:,.0f} seconds: {error}"))
+        else:
+            results.append(Result(delivery, OutcomeKind.RELEASED, row.attempts, failure=failure, delay=RELEASE_DELAY))
+    record.write(results)
+
+
+def end_overtaken(source: str, tokens: Iterable[object]) -> None:
+    """Remove the recoveries whose receipt or new failure, with one of these tokens, came before the acknowledgement."""
+    if letter_ids := [token.dead_letter_id for token in find_tokens(tokens).values()]:
+        _end_rows(_get_rows(source).filter(~_is_awaited(), dead_letter_id__in=letter_ids))
+
+
+def end_abandoned(limit: int) -> int:
+    """End up to `limit` recoveries that no worker needs to claim, or whose source was removed. Return their number."""
+    is_removed = ~Q(source__in=RemoteSource.objects.values("name"))
+    is_overtaken = ~_is_awaited() & (Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
+    return _end_rows(_get_rows().filter(is_removed | is_overtaken), limit)
+
+
+def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str, Any]]:
+    """Return the recoveries that no worker holds, as rows of `source`, `queue`, `count` and `oldest_at`."""
+    rows = _get_rows(source).filter(Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
+    groups = rows.values("source", queue=KT("event_data__destination")).order_by("source", "queue")
+    return groups.annotate(count=Count("*"), oldest_at=Min("created_at"))
+
+
+def _get_rows(source: str | None = None) -> QuerySet[Any]:
+    """Return the outbox rows of a source, or of all remote sources, in a way that uses the index of lanes."""
+    rows = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
+        stream_id=None, processed_at=None
+    )
+    rows = rows.filter(lane=REMOTE_PREFIX + source) if source else rows.filter(lane__startswith=REMOTE_PREFIX)
+    name = Substr("destination", len(REMOTE_PREFIX) + 1, output_field=TextField())
+    return rows.filter(dead_letter_id__isnull=False).annotate(source=name)
+
+
+def _is_awaited() -> Q:
+    """Match the rows whose letter has no outcome for their delivery cycle."""
+    letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), cycle__lt=OuterRef("cycle"))
+    return Q(Exists(letters.filter(recovery_status=RecoveryStatus.RECOVERING)))
+
+
+def _lock(rows: QuerySet[Any], limit: int | None = None) -> list[UUID]:
+    """Lock the letters of outbox rows and then the rows, and return the ids of those that still match."""
+    letter_ids = dict(rows.values_list("pk", "dead_letter_id")[:limit])
+    if not letter_ids:
+        return []
+    list(DeadLetter.objects.filter(pk__in=letter_ids.values()).locked().values_list("pk"))
+    return list(rows.filter(pk__in=letter_ids).order_by("pk").select_for_update().values_list("pk", flat=True))
+
+
+def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[Delivery]:
+    """Put locked rows under a lease, which recording a result requires."""
+    rows = OutboxMessage.objects.filter(pk__in=list(message_ids))
+    rows.update(lease_token=token, instance_id=worker_id, lease_expiry=Now() + conf().lease)
+    lease = Lease(Queue(OUTBOX), token)
+    return [
+        Delivery(lease, row, None, conf().get_retry_limits(OUTBOX, None, row.max_attempts))
+        for row in lease.get_messages(message_ids)
+    ]
+
+
+def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
+    """Delete the rows that have been overtaken, and reopen the letters of the others, whose source was removed."""
+    if not (message_ids := _lock(rows, limit)):
+        return 0
+    awaited = OutboxMessage.objects.filter(_is_awaited(), pk__in=message_ids)
+    claim_ids = dict(awaited.values_list("pk", "lease_token"))
+    message = "The source was removed before a worker acknowledged the recovery."
+    record.write(
+        [
+            _end(delivery, message, is_claimed=claim_ids[delivery.row.message_id] is not None)
+            if delivery.row.message_id in claim_ids
+            else Result(delivery, OutcomeKind.SUCCESS, delivery.row.attempts)
+            for delivery in _lease(message_ids, uuid4(), uuid4())
+        ]
+    )
+    return len(message_ids)
+
+
+def _end(delivery: Delivery, message: str, *, is_claimed: bool = False) -> Result:
+    """Return the result that reopens a letter. It gets a warning if any claim may have published the message."""
+    row = delivery.row
+    may_be_sent = is_claimed or attempts_used(row.attempts, row.delays, row.releases) > 0
+    return Result(
+        delivery,
+        OutcomeKind.UNCONFIRMED if may_be_sent else OutcomeKind.TERMINAL,
+        row.attempts + 1,
+        cause=Cause.TERMINAL,
+        reason=FailureReason.TRANSPORT_EXCEPTION,
+        failure=Failure(message=message),
+    )

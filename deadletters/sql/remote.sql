@@ -1,0 +1,61 @@
+-- Lease the recoveries of remote sources to their workers. See connectors/remote/claims.py.
+--
+-- They are outbox rows in a lane that drainers skip. lease_token is the id of the claim, and instance_id that of the
+-- worker. They have no stream.
+
+-- Returns the recoveries that a worker may claim now, oldest first, and whether another claim had each of them.
+--
+-- A recovery is taken over once its lease has expired and its holder has been silent for p_lease, or p_patience after
+-- the claim. The worker must itself have been in contact for p_lease: after an outage of the dashboard, every holder
+-- looks silent, and needs time to send its acknowledgements. The same goes for a letter whose broker the worker does
+-- not list, which is left for p_patience to the workers that do.
+--
+-- p_limit, p_max_bytes: limits on the result. The first recovery can have any size.
+-- Locks: letters and messages, skipping locked ones.
+CREATE FUNCTION deadletters_lock_claimable(
+    p_source text, p_worker uuid, p_destinations text[], p_brokers text[], p_limit integer, p_max_bytes bigint,
+    p_lease interval, p_patience interval, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS TABLE (message_id uuid, is_takeover boolean) LANGUAGE plpgsql{{by_key}} AS $$
+#variable_conflict use_column
+DECLARE
+    v_lane text := '{{remote_prefix}}' || p_source;
+    v_build text;
+    v_is_established boolean;
+BEGIN
+    IF queues_claim_limit_wh_outbox(v_lane, p_limit, p_lease) = 0 THEN
+        RETURN;
+    END IF;
+    SELECT k.build, k.connected_since <= p_now - p_lease INTO v_build, v_is_established
+      FROM deadletters_source_workers k WHERE k.source = p_source AND k.worker_id = p_worker;
+
+    RETURN QUERY
+    WITH due AS MATERIALIZED (
+        SELECT w.message_id, w.lease_token IS NOT NULL AS is_takeover, w.scheduled_for, w.position, l.bytes
+          FROM wh_outbox w
+         CROSS JOIN LATERAL (
+               SELECT l.envelope_bytes + octet_length(l.metadata::text) AS bytes FROM wh_dead_letters l
+                WHERE l.dead_letter_id = w.dead_letter_id AND l.source_table = p_source
+                LIMIT 1 FOR UPDATE SKIP LOCKED) l
+         WHERE w.stream_id IS NULL AND w.processed_at IS NULL
+           AND (coalesce(w.destination, ''), w.scheduled_for) >= (v_lane, '-infinity')
+           AND (coalesce(w.destination, ''), w.scheduled_for) <= (v_lane, p_now)
+           AND w.event_data ->> 'destination' = ANY (p_destinations)
+           AND (w.only_generation IS NULL OR w.only_generation = v_build)
+           AND (w.lease_token IS NULL OR v_is_established AND w.lease_expiry <= p_now AND (
+                w.lease_expiry - p_lease <= p_now - p_patience OR NOT EXISTS (
+                SELECT FROM deadletters_source_workers k
+                 WHERE k.source = p_source AND k.worker_id = w.instance_id AND k.last_seen_at > p_now - p_lease)))
+           AND (w.event_data ->> 'broker' IS NULL OR w.event_data ->> 'broker' = ANY (p_brokers)
+                OR w.event_data ->> 'broker' NOT IN (
+                   SELECT unnest(k.brokers) FROM deadletters_source_workers k
+                    WHERE k.source = p_source AND (k.last_seen_at > p_now - p_patience OR NOT v_is_established)))
+         ORDER BY coalesce(w.destination, ''), w.scheduled_for, w.position
+         LIMIT p_limit
+           FOR UPDATE OF w SKIP LOCKED
+    )
+    SELECT d.message_id, d.is_takeover
+      FROM (SELECT *, sum(bytes) OVER earlier AS total, row_number() OVER earlier AS number
+              FROM due WINDOW earlier AS (ORDER BY scheduled_for, position)) d
+     WHERE d.number = 1 OR d.total <= p_max_bytes
+     ORDER BY d.number;
+END $$;

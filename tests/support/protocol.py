@@ -1,0 +1,69 @@
+"""A worker of a remote source, as the dashboard sees it."""
+
+import json
+from datetime import timedelta
+from typing import Any
+from uuid import uuid4
+
+from django.db.models import F
+from django.test import Client
+from django.urls import reverse
+
+from deadletters.connectors.remote.tokens import issue_token
+from deadletters.models import DeadLetter, RemoteSource, SourceWorker
+from queues.models import OutboxMessage
+
+
+def failure(**fields: Any) -> dict[str, Any]:
+    defaults = {"type": "billing.charge", "id": "task-1", "destination": "default", "body": "{}", "error": "KeyError"}
+    return {"record_id": uuid4().hex, "kind": "failure", **defaults, **fields}
+
+
+def receipt(token: str, **fields: Any) -> dict[str, Any]:
+    return {"record_id": uuid4().hex, "kind": "receipt", "token": token, **fields}
+
+
+def acknowledgement(recovery: dict[str, Any], outcome: str = "published", **fields: Any) -> dict[str, Any]:
+    ids = {name: recovery[name] for name in ("claim_id", "recovery_id")}
+    return {"record_id": uuid4().hex, "kind": "acknowledgement", **ids, "outcome": outcome, **fields}
+
+
+def pass_time(seconds: float, *in_contact: "RemoteWorker") -> None:
+    """Move the times of workers and recoveries into the past. The given workers have kept making requests."""
+    delta = timedelta(seconds=seconds)
+    OutboxMessage.objects.update(**{name: F(name) - delta for name in ("scheduled_for", "lease_expiry", "created_at")})
+    SourceWorker.objects.update(connected_since=F("connected_since") - delta)
+    silent = SourceWorker.objects.exclude(worker_id__in=[worker.id for worker in in_contact])
+    silent.update(last_seen_at=F("last_seen_at") - delta)
+
+
+class RemoteWorker:
+    def __init__(self, source: str = "billing") -> None:
+        self.source, self.id = source, str(uuid4())
+        self.token = issue_token(RemoteSource.objects.get_or_create(name=source)[0])
+        self.client = Client(enforce_csrf_checks=True, headers={"Authorization": f"Bearer {self.token}"})
+
+    def post(self, name: str, body: Any) -> Any:
+        content = body if isinstance(body, str | bytes) else json.dumps(body)
+        return self.client.post(reverse(f"deadletters_api:worker_{name}"), content, content_type="application/json")
+
+    def send(self, *records: Any) -> list[str]:
+        """Return the outcome of each record."""
+        response = self.post("records", {"records": records})
+        assert response.status_code == 200, response.content
+        return [result["outcome"] for result in response.json()["results"]]
+
+    def fail(self, **fields: Any) -> DeadLetter:
+        record = failure(**fields)
+        assert self.send(record) == ["stored"]
+        return DeadLetter.objects.get(source_table=self.source, origin__identity=record["id"])
+
+    def claim(self, **fields: Any) -> list[dict[str, Any]]:
+        """Return the recoveries, each with the id of the claim."""
+        body = {"worker_id": self.id, "claim_id": str(uuid4()), "destinations": ["default"], **fields}
+        response = self.post("claims", body)
+        assert response.status_code == 200, response.content
+        return [{**recovery, "claim_id": body["claim_id"]} for recovery in response.json()["recoveries"]]
+
+    def beat(self, **fields: Any) -> None:
+        assert self.post("heartbeats", {"worker_id": self.id, **fields}).json() == {"source": self.source}

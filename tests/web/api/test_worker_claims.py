@@ -1,0 +1,280 @@
+"""Recoveries that the workers of remote sources claim and acknowledge."""
+
+from base64 import b64decode
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.utils import timezone
+
+from deadletters.connectors.remote import claims
+from deadletters.core.db import fetch_all
+from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource
+from deadletters.recovery import timeouts
+from queues.models import OutboxMessage, SourcePause
+from queues.testing import drain
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
+
+pytestmark = pytest.mark.django_db
+
+LEASE = 31
+PATIENCE = 601
+
+
+@pytest.fixture
+def worker() -> RemoteWorker:
+    return RemoteWorker()
+
+
+@pytest.fixture
+def colleague() -> RemoteWorker:
+    colleague = RemoteWorker()
+    colleague.beat()
+    return colleague
+
+
+@pytest.fixture
+def letter(worker) -> DeadLetter:
+    return recover(worker.fail())
+
+
+def recover(letter: DeadLetter) -> DeadLetter:
+    assert fetch_all("SELECT recover_dead_letter(%s, 'test')", [letter.pk]) == [("sent",)]
+    return letter
+
+
+def get_state(letter: DeadLetter) -> tuple[int, bool]:
+    """Return the letter's status, and whether it has a warning."""
+    letter.refresh_from_db()
+    return letter.recovery_status, bool(fetch_all("SELECT deadletters_get_warnings(%s)", [letter.pk])[0][0])
+
+
+def test_recovery_is_claimed_acknowledged_and_confirmed(worker):
+    headers = {"raw": {"$base64": "/w=="}, "ratio": 1.5}
+    letter = recover(worker.fail(body=None, body_base64="/wA=", headers=headers, properties={"priority": 3}))
+    drain("wh_outbox")
+
+    (recovery,) = worker.claim()
+    assert b64decode(recovery["body_base64"]) == b"\xff\0"
+    assert (recovery["id"], recovery["headers"], recovery["properties"]) == ("task-1", headers, {"priority": 3})
+
+    assert worker.send(acknowledgement(recovery), acknowledgement(recovery)) == ["stored"] * 2
+    assert get_state(letter) == (RecoveryStatus.RECOVERING, False)
+    assert not OutboxMessage.objects.exists()
+
+    assert worker.send(acknowledgement(recovery), receipt(recovery["token"])) == ["stored"] * 2
+    assert get_state(letter) == (RecoveryStatus.RECOVERED, False)
+
+
+def test_workers_share_the_recoveries_and_a_repeated_claim_gets_its_own_again(worker, colleague):
+    for number in range(3):
+        recover(worker.fail(id=f"task-{number}"))
+
+    first = worker.claim(limit=2)
+
+    assert [each["id"] for each in first] == ["task-0", "task-1"]
+    assert worker.claim(claim_id=first[0]["claim_id"]) == first
+    assert [each["id"] for each in colleague.claim()] == ["task-2"]
+    assert worker.claim() == []
+
+
+def test_response_is_bounded_in_bytes_but_has_one_recovery(worker, monkeypatch):
+    monkeypatch.setattr(claims, "MAX_CLAIM_BYTES", 1)
+    for number in range(2):
+        recover(worker.fail(id=f"task-{number}"))
+
+    assert [len(worker.claim()) for _ in range(3)] == [1, 1, 0]
+
+
+def test_recovery_goes_only_to_its_source_and_destination(worker, letter):
+    assert RemoteWorker("shipping").claim() == []
+    assert worker.claim(destinations=["other", "\0", "\ud800"]) == []
+    assert [dict(row, oldest_at=None) for row in claims.count_waiting()] == [
+        {"source": "billing", "queue": "default", "count": 1, "oldest_at": None}
+    ]
+    assert len(worker.claim()) == 1
+    assert not claims.count_waiting()
+
+
+@pytest.mark.parametrize("outcome", claims.OUTCOMES)
+def test_another_source_cannot_acknowledge_a_recovery(worker, letter, outcome):
+    (recovery,) = worker.claim()
+    before = list(OutboxMessage.objects.values())
+
+    RemoteWorker("shipping").send(acknowledgement(recovery, outcome))
+
+    assert list(OutboxMessage.objects.values()) == before
+
+
+@pytest.mark.parametrize(("kind", "value"), [("source", ""), ("destination", "connector:remote:billing")])
+def test_paused_recovery_is_not_claimed(worker, letter, kind, value):
+    pause = SourcePause.objects.create(source="wh_outbox", kind=kind, value=value)
+    assert worker.claim() == []
+    pause.delete()
+    assert len(worker.claim()) == 1
+
+
+def test_recovery_waits_for_the_workers_of_its_broker(worker, colleague):
+    worker.beat(brokers=["redis://a"])
+    recover(worker.fail(properties={"deadletters": {"broker": "redis://a"}}))
+
+    pass_time(LEASE, colleague)
+    assert colleague.claim(brokers=["redis://b"]) == []
+    pass_time(PATIENCE)  # The dashboard was down.
+    assert colleague.claim(brokers=["redis://b"]) == []
+    pass_time(LEASE, colleague)
+    assert len(colleague.claim(brokers=["redis://b"])) == 1
+
+
+def test_replay_is_claimed_only_by_its_build(worker, colleague):
+    colleague.beat(build="v2")
+    request = f'[{{"dead_letter_id": "{worker.fail().pk}"}}]'
+    fetch_all("SELECT deadletters_recover_batch(%s, 'test', 'replay', 'v2')", [request])
+
+    assert (len(worker.claim()), len(colleague.claim())) == (0, 1)
+
+
+def test_recovery_of_a_silent_worker_is_taken_over(worker, colleague, letter):
+    (first,) = worker.claim()
+    pass_time(LEASE, colleague)
+
+    (second,) = colleague.claim()
+
+    assert (second["recovery_id"], second["token"]) == (first["recovery_id"], first["token"])
+
+
+def test_outage_of_the_dashboard_gives_the_holder_another_lease_to_acknowledge(worker, colleague, letter):
+    worker.claim()
+    pass_time(PATIENCE)
+    assert colleague.claim() == []
+    pass_time(LEASE - 10, colleague)
+    assert colleague.claim() == []
+    pass_time(10, colleague)
+    assert len(colleague.claim()) == 1
+
+
+def test_live_holder_keeps_its_recovery_for_ten_minutes(worker, colleague, letter):
+    worker.claim()
+    pass_time(PATIENCE - 10, worker, colleague)
+    assert colleague.claim() == []
+    pass_time(10, worker, colleague)
+    assert len(colleague.claim()) == 1
+
+
+def test_letter_reopens_with_a_warning_after_three_lost_workers(letter):
+    counts = []
+    for _ in range(4):
+        worker = RemoteWorker()
+        worker.beat()
+        pass_time(LEASE, worker)
+        counts.append(len(worker.claim()))
+
+    assert counts == [1, 1, 1, 0]
+    assert get_state(letter)[1]
+    assert (letter.cause, OutboxMessage.objects.count()) == ("worker_lost", 0)
+
+
+@pytest.mark.parametrize(("outcome", "rows"), [("published", 0), ("released", 1), ("refused", 1), ("unconfirmed", 1)])
+def test_only_published_counts_after_a_takeover(worker, colleague, letter, outcome, rows):
+    (first,) = worker.claim()
+    pass_time(LEASE, colleague)
+    (second,) = colleague.claim()
+
+    worker.send(acknowledgement(first, outcome))
+
+    assert OutboxMessage.objects.filter(lease_token=second["claim_id"]).count() == rows
+    assert get_state(letter) == (RecoveryStatus.RECOVERING, False)
+
+
+@pytest.mark.parametrize("is_takeover", [False, True])
+def test_refusal_reopens_the_letter_and_warns_if_a_lost_worker_had_it(worker, colleague, letter, is_takeover):
+    if is_takeover:
+        worker.claim()
+        pass_time(LEASE, colleague)
+    (recovery,) = colleague.claim()
+
+    colleague.send(acknowledgement(recovery, "refused", error=f"No queue\0 {colleague.token}"))
+
+    status, has_warning = get_state(letter)
+    assert (status in (RecoveryStatus.PENDING, RecoveryStatus.HELD), has_warning) == (True, is_takeover)
+    assert letter.error_text.startswith("No queue")
+    assert colleague.token not in letter.error_text
+
+
+def test_released_recovery_is_offered_again_until_it_has_waited_too_long(worker, letter):
+    for _ in range(5):
+        (recovery,) = worker.claim()
+        worker.send(acknowledgement(recovery, "released", error="The broker is down."))
+        assert worker.claim() == []
+        pass_time(4, worker)
+    pass_time(timedelta(days=30).total_seconds(), worker)
+
+    worker.send(acknowledgement(worker.claim()[0], "released", error="The broker is down."))
+
+    assert get_state(letter)[0] != RecoveryStatus.RECOVERING
+    assert "The broker is down." in letter.error_text
+
+
+def test_unconfirmed_recovery_is_not_sent_again(worker, letter):
+    (recovery,) = worker.claim()
+    worker.send(acknowledgement(recovery, "unconfirmed"))
+    pass_time(PATIENCE, worker)
+
+    assert worker.claim() == []
+    assert get_state(letter)[1]
+
+    worker.send(receipt(recovery["token"]))
+    assert get_state(letter) == (RecoveryStatus.RECOVERED, False)
+
+
+@pytest.mark.parametrize("has_succeeded", [True, False])
+def test_outcome_that_overtakes_the_acknowledgement_removes_the_recovery(worker, letter, has_succeeded):
+    (recovery,) = worker.claim()
+
+    worker.send(receipt(recovery["token"]) if has_succeeded else failure(token=recovery["token"]))
+
+    assert not OutboxMessage.objects.exists()
+    state = get_state(letter)
+    assert (state[0] == RecoveryStatus.RECOVERED, state[1]) == (has_succeeded, False)
+    worker.send(acknowledgement(recovery))
+    assert get_state(letter) == state
+
+
+@pytest.mark.parametrize("is_claimed_again", [True, False])
+def test_recovery_that_a_failure_without_a_token_has_ended_does_not_linger(worker, colleague, letter, is_claimed_again):
+    worker.claim()
+    worker.fail(failed_at=(timezone.now() + timedelta(seconds=1)).isoformat())
+    pass_time(LEASE, colleague)
+
+    if is_claimed_again:
+        assert colleague.claim() == []
+    else:
+        timeouts.sweep()
+
+    assert not OutboxMessage.objects.exists()
+    assert get_state(letter)[1]
+
+
+@pytest.mark.parametrize("is_claimed", [False, True])
+def test_recoveries_of_a_removed_source_reopen(worker, letter, is_claimed):
+    if is_claimed:
+        worker.claim()
+    RemoteSource.objects.all().delete()
+
+    timeouts.sweep()
+
+    status, has_warning = get_state(letter)
+    assert (status in (RecoveryStatus.PENDING, RecoveryStatus.HELD), has_warning) == (True, is_claimed)
+    assert not OutboxMessage.objects.exists()
+
+
+def test_unknown_recovery_is_ignored_and_unknown_outcome_is_refused(worker):
+    recovery = {"claim_id": str(uuid4()), "recovery_id": str(uuid4())}
+
+    assert worker.send(acknowledgement(recovery), acknowledgement(recovery, "postponed")) == ["stored", "refused"]
+
+
+def test_empty_claim_makes_few_queries(worker, django_assert_max_num_queries):
+    worker.claim()
+    with django_assert_max_num_queries(8):  # Three of them are needed only within the test's transaction.
+        worker.claim()
