@@ -10,10 +10,13 @@ from django.urls import reverse
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.alerts.channels import AlertNotSent
+from deadletters.alerts.conditions import is_queue
 from deadletters.alerts.services import send_test
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.core import permissions
+from deadletters.filters import SOURCES, get_source_table
+from deadletters.letters.queries.sources import list_sources
 from deadletters.models import AlertKind, AlertRule
 
 TEST = "_test"
@@ -30,15 +33,26 @@ class AlertRuleForm(OptimisticLockForm):
         choices=lambda: [(name, name) for name in conf().alert_channels],
         help_text="Channels are defined by the ALERT_CHANNELS setting.",
     )
+    source = forms.ChoiceField(required=False, help_text="Only the letters, runs and workers of this source.")
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         for name in KINDS_BY_FIELD.keys() & self.fields.keys():  # A read-only page has no fields.
             self.fields[name].required = False
             self.fields[name].help_text = f"{self.fields[name].help_text} Other conditions ignore it."
+        if isinstance(field := self.fields.get("source"), forms.ChoiceField):
+            names = {get_source_table(name): name for name in sorted({*SOURCES, *list_sources()})}
+            if self.instance.source:  # The source may have been removed since.
+                names.setdefault(self.instance.source, self.instance.source)
+            field.choices = [("", "All sources"), *names.items()]
 
     def clean(self) -> None:
         super().clean()
+        if self.cleaned_data.get("kind") == AlertKind.CONNECTOR_SILENT and is_queue(
+            self.cleaned_data.get("source", "")
+        ):
+            message = "This source is a queue and has no connector. Use the condition “Workers silent”."
+            self.add_error("source", forms.ValidationError(message, code="no_connector"))
         for name, kinds in KINDS_BY_FIELD.items():
             if name in self.cleaned_data and self.cleaned_data[name] is None:
                 if self.cleaned_data.get("kind") in kinds:
@@ -52,7 +66,7 @@ class AlertRuleAdmin(AuditedAdmin):
     audit_name = "alert_rule"
     form = AlertRuleForm
     ordering = ("name", "id")
-    list_display = ("name", "kind", "channel", "message_type", "is_enabled")
+    list_display = ("name", "kind", "channel", "source", "message_type", "is_enabled")
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
         if TEST in request.POST:

@@ -1,8 +1,12 @@
-"""The conditions of alert rules. Each function returns what currently matches a rule, whether or not it is new."""
+"""The conditions of alert rules. Each function returns what currently matches a rule, whether or not it is new.
 
-from collections.abc import Callable, Iterator, Mapping
+A rule that has a source considers only the letters, runs and workers of that source.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from urllib.parse import urlencode
 
 from django.db.models import Count, Exists, F, Max, OuterRef, Q, QuerySet, Subquery, Sum
 from django.urls import reverse
@@ -10,6 +14,8 @@ from django.urls import reverse
 from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
+from deadletters.groups.queries import counts, sources
+from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -17,19 +23,22 @@ from deadletters.models import (
     DeadLetter,
     FailureGroup,
     Generation,
+    GroupCount,
     GroupFingerprint,
     GroupState,
     RecoveryItem,
-    RecoveryRun,
     RecoveryStatus,
     RemoteSource,
     RunState,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.reasons import StopReason
+from queues.core.sources import BROKER, SOURCES
 from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000
+MAX_CHANGES = 10_000
+"""The number of a source's new or regressed groups that are compared with a rule's other settings."""
 EVENT_WINDOW = timedelta(hours=24)
 """How far back rules look for events, so that events during a worker outage are still reported."""
 SETUP_TIME = timedelta(hours=1)
@@ -44,41 +53,49 @@ class Finding:
     summary: str
     detail: str = ""
     path: str
+    sources: Sequence[str] = ()
 
 
 def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    groups = _get_groups(rule, now).filter(state=GroupState.NEW, state_at__gte=_get_window_start(rule, now))
-    for group in groups[:MAX_FINDINGS]:
-        yield _describe_group(group, "New error")
+    """With a source, a group is new when that source first fails in it, even if other sources already have."""
+    since = _get_window_start(rule, now)
+    if rule.source:
+        is_new = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).new)
+    else:
+        is_new = Q(state=GroupState.NEW, state_at__gte=since)
+    return _describe_groups(rule, _get_groups(rule, now).filter(is_new), "New error")
 
 
 def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    groups = _get_groups(rule, now).filter(state=GroupState.REGRESSED, state_at__gte=_get_window_start(rule, now))
-    for group in groups[:MAX_FINDINGS]:
-        yield _describe_group(group, "Regression", key=f"{group.pk}:{group.state_at.timestamp()}")
+    since = _get_window_start(rule, now)
+    if rule.source:
+        has_regressed = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).regressed)
+    else:
+        has_regressed = Q(state=GroupState.REGRESSED, state_at__gte=since)
+    groups = _get_groups(rule, now).filter(has_regressed)
+    return _describe_groups(rule, groups, "Regression", lambda group: f"{group.pk}:{group.state_at.timestamp()}")
 
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     since = now - timedelta(minutes=rule.minutes)
     groups = _get_groups(rule, now).filter(last_seen_at__gte=since, letters__gte=rule.threshold)
-    recent = DeadLetter.objects.filter(
+    recent = _get_letters(rule).filter(
         error_fingerprint=OuterRef("fingerprint"),
         error_fingerprint_version=OuterRef("version"),
         dead_lettered_at__gte=since,
     )
     count = Subquery(recent.values("error_fingerprint").annotate(count=Count("*")).values("count"))
     totals = GroupFingerprint.objects.filter(group__in=groups).values("group").alias(total=Sum(count))
-    for group in groups.filter(pk__in=totals.filter(total__gte=rule.threshold))[:MAX_FINDINGS]:
-        yield _describe_group(group, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
+    spiking = groups.filter(pk__in=totals.filter(total__gte=rule.threshold))
+    return _describe_groups(rule, spiking, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
 
 
 def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     cutoff = now - timedelta(minutes=rule.minutes)
     fingerprint = OuterRef("fingerprint")
     old = (
-        DeadLetter.objects.filter(
-            error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version")
-        )
+        _get_letters(rule)
+        .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff)
         .filter(Q(muted_until_generation=None) | Q(muted_until_generation__in=Generation.objects.values("build")))
         .exclude(muted_until__gt=now)
@@ -88,25 +105,39 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     failed_at = Subquery(old.order_by("error_fingerprint").values("dead_lettered_at")[:1])
     fingerprints = GroupFingerprint.objects.filter(group=OuterRef("pk")).alias(failed_at=failed_at)
     groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff)
-    for group in groups.filter(Exists(fingerprints.filter(failed_at__isnull=False)))[:MAX_FINDINGS]:
-        yield _describe_group(group, f"Open for more than {rule.minutes:,} min")
+    if rule.source:
+        # Without this, the scan would read every old letter of a group that has none from the source.
+        open_counts = GroupCount.objects.filter(
+            source_table=rule.source, recovery_status=RecoveryStatus.PENDING, n__gt=0
+        )
+        fingerprints = fingerprints.filter(fingerprint__in=open_counts.values("fingerprint"))
+    groups = groups.filter(Exists(fingerprints.filter(failed_at__isnull=False)))
+    return _describe_groups(rule, groups, f"Open for more than {rule.minutes:,} min")
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     alert_letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), message_type=ALERT_MESSAGE_TYPE)
     items = RecoveryItem.objects.filter(run=OuterRef("pk"))
     runs = (
-        RecoveryRun.objects.filter(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
+        sources.get_runs(rule.source or None)
+        .filter(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
         .exclude(stop_reason=StopReason.BY_USER)
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
         yield Finding(
-            key=str(run.pk), summary="A recovery run has stopped", detail=run.stop_message, path=run.get_absolute_url()
+            key=str(run.pk),
+            summary="A recovery run has stopped",
+            detail=run.stop_message,
+            path=run.get_absolute_url(),
+            sources=run.sources or (),
         )
 
 
 def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    if rule.source and not is_queue(rule.source):
+        yield from find_silent_connectors(rule, now)
+        return
     services = ServiceInstance.objects.values("service_name").annotate(last_seen_at=Max("last_heartbeat_at"))
     for service in services.filter(last_seen_at__lt=now - timedelta(minutes=rule.minutes))[:MAX_FINDINGS]:
         yield Finding(
@@ -124,6 +155,8 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
     summaries = summarize_workers()
     for name, connector in load_all_connectors().items():
+        if rule.source not in ("", name):
+            continue
         workers = summaries[name] if has_workers(connector) else None
         # Nothing records when a connector was added to the settings.
         is_overdue = added_at.get(name, rule.created_at) < now - max(silence, SETUP_TIME)
@@ -149,6 +182,20 @@ CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
 }
 
 
+def is_queue(source: str) -> bool:
+    """Return True if the letters of a source come from the dashboard's own workers."""
+    return source in (*SOURCES, BROKER)
+
+
+def add_source(path: str, rule: AlertRule) -> str:
+    """Return the path of a page, filtered by the rule's source if it has one."""
+    return f"{path}?{urlencode({'source': get_filter_value(rule.source)})}" if rule.source else path
+
+
+def _get_letters(rule: AlertRule) -> QuerySet[DeadLetter]:
+    return DeadLetter.objects.filter(source_table=rule.source) if rule.source else DeadLetter.objects.all()
+
+
 def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
     return max(rule.created_at, now - EVENT_WINDOW)
 
@@ -165,10 +212,16 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
     )
 
 
-def _describe_group(group: FailureGroup, label: str, key: str = "") -> Finding:
-    return Finding(
-        key=key or str(group.pk),
-        summary=f"{label}: {group.title} in {group.message_type}",
-        detail=group.sample_message,
-        path=group.get_absolute_url(),
-    )
+def _describe_groups(
+    rule: AlertRule, matching: QuerySet[FailureGroup], label: str, get_key: Callable[[FailureGroup], str] | None = None
+) -> Iterator[Finding]:
+    groups = list(matching[:MAX_FINDINGS])
+    letter_counts = counts.count_by_group([group.pk for group in groups])
+    for group in groups:
+        yield Finding(
+            key=get_key(group) if get_key else str(group.pk),
+            summary=f"{label}: {group.title} in {group.message_type}",
+            detail=group.sample_message,
+            path=add_source(group.get_absolute_url(), rule),
+            sources=list(letter_counts[group.pk].by_source),
+        )

@@ -10,12 +10,13 @@ from django.utils import translation
 
 from deadletters.alerts import channels
 from deadletters.alerts.channels import AlertNotSent, Notification
-from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, Finding
+from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, Finding, add_source
 from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.core.redaction import mask_text
+from queues.core.sources import SHORT_NAMES
 from queues.store.controls import database_now
 
 log = structlog.get_logger(__name__)
@@ -52,7 +53,8 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
 
 def _check_rule(rule: AlertRule, send: Sender) -> int:
     now = database_now()
-    findings = {f"{rule.kind}:{finding.key}": finding for finding in CONDITIONS[rule.kind](rule, now)}
+    prefix = f"{rule.kind}:{rule.source}" if rule.source else rule.kind
+    findings = {f"{prefix}:{finding.key}": finding for finding in CONDITIONS[rule.kind](rule, now)}
     # Alerts are refreshed before they expire, so that a pause in the checks does not repeat them.
     current = rule.alerts.filter(key__in=findings)
     reported = set(current.values_list("key", flat=True))
@@ -71,19 +73,28 @@ def _build_notifications(rule: AlertRule, findings: Sequence[Finding]) -> list[N
     if len(findings) > MAX_SEPARATE:
         examples = "\n".join(finding.summary for finding in findings[:MAX_SEPARATE])
         summary = f"{rule.get_kind_display()}: {len(findings):,} alerts"
-        findings = [Finding(key="", summary=summary, detail=f"{examples}\n…", path=reverse("deadletters:overview"))]
+        findings = [
+            Finding(
+                key="", summary=summary, detail=f"{examples}\n…", path=add_source(reverse("deadletters:overview"), rule)
+            )
+        ]
     return [build_notification(rule, finding) for finding in findings]
 
 
 def build_notification(rule: AlertRule, finding: Finding) -> Notification:
-    """Return the masked text of a finding, with a link to its page."""
+    """Return the masked text of a finding, with its sources and a link to its page."""
     detail = excerpt(mask_text(finding.detail), 1_000)
     footer = f"{conf().base_url.rstrip('/')}{finding.path}\nRule: {rule.name}"
-    title = excerpt(" ".join(mask_text(finding.summary).split()), 200)
+    if sources := [SHORT_NAMES.get(table, table) for table in ([rule.source] if rule.source else finding.sources)]:
+        footer += f"\nSource: {excerpt(mask_text(', '.join(sources)), 200)}"
+    summary = f"[{sources[0]}] {finding.summary}" if rule.source else finding.summary
+    title = excerpt(" ".join(mask_text(summary).split()), 200)
     return Notification(title=title, body=f"{detail}\n\n{footer}".strip())
 
 
 def send_test(rule: AlertRule) -> None:
     """Send a test notification to a rule's channel now. Raises AlertNotSent."""
-    finding = Finding(key="", summary="Test alert from Deadletters", path=reverse("deadletters:overview"))
+    finding = Finding(
+        key="", summary="Test alert from Deadletters", path=add_source(reverse("deadletters:overview"), rule)
+    )
     channels.send(rule.channel, build_notification(rule, finding))

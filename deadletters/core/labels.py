@@ -1,12 +1,15 @@
 """Display labels for codes and names. URLs, filters and database rows hold the code, never its label."""
 
+from collections.abc import Mapping
+
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_noop, ngettext
+from django.utils.translation import gettext_lazy, gettext_noop, ngettext
 
 from deadletters.common.text import escape_controls
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryOutcome, RunKind, RunState
 from queues.core.redaction import mask_and_truncate, mask_text
+from queues.models import Source
 
 _CHOICE_LABELS = {
     choice.value: choice.label
@@ -181,3 +184,16 @@ def group_title(group: FailureGroup) -> str:
 def letter_count(count: int) -> str:
     """Return a count with its noun, such as "1,200 letters"."""
     return ngettext("%(count)s letter", "%(count)s letters", count) % {"count": f"{count:,}"}
+
+
+_SOURCE_LABELS: Mapping[str, object] = {
+    Source.INBOX: gettext_lazy("Inbox"),
+    Source.OUTBOX: gettext_lazy("Outbox"),
+    Source.PERSPECTIVE: gettext_lazy("Perspectives"),
+    Source.BROKER: gettext_lazy("Broker"),
+}
+
+
+def source_label(source: str) -> str:
+    """Return the display name of a source table."""
+    return str(_SOURCE_LABELS[source]) if source in _SOURCE_LABELS else source

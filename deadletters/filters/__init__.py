@@ -27,6 +27,8 @@ from deadletters.filters.letters import (
     SOURCES,
     STATUSES,
     LetterFilter,
+    SingleSourceField,
+    get_source_table,
     reason_name,
 )
 from deadletters.filters.messages import (
@@ -77,10 +79,12 @@ __all__ = [
     "OutboxFilter",
     "PerspectiveFilter",
     "RunFilter",
+    "SingleSourceField",
     "StreamCursor",
     "StreamFilter",
     "SubjectFilter",
     "format_search",
+    "get_source_table",
     "parse_search",
     "parse_uuid",
     "reason_name",

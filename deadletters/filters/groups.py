@@ -15,6 +15,7 @@ from deadletters.filters.fields import (
     OwnerField,
     TextField,
 )
+from deadletters.filters.letters import SingleSourceField, get_source_table
 from deadletters.filters.pagination import AnyCursor, CountCursor, Cursor
 from deadletters.models import GroupState
 
@@ -46,10 +47,13 @@ class GroupFilter(ListFilter):
     """Selects and sorts failure groups.
 
     With a `by` other than the default, the list shows facets instead: letter counts per message type, build and so
-    on. Facets support only `q` and `FACET_SORTS`.
+    on. Facets support only `source`, `q` and `FACET_SORTS`.
+
+    With a `source`, counts and times cover only the letters from that source.
     """
 
     after: Cursor | CountCursor | None = None
+    source: str = term(SingleSourceField(label=_("Source"), help_text=_("Count only the letters from this source")))
     state: str = term(ChoiceField(GROUP_STATES, label=_("State")))
     owner: str = term(OwnerField(label=_("Owner")))
     type: str = term(TextField(label=_("Type"), max_length=MAX_NAME))
@@ -66,7 +70,7 @@ class GroupFilter(ListFilter):
             raise ValidationError(_("A grouping and a sort order are required."), code="required")
         if self.is_by_error:
             return
-        unsupported = [name for name in self.terms if name != "q"]
+        unsupported = [name for name in self.terms if name not in ("source", "q")]
         if self.sort not in FACET_SORTS:
             unsupported.append("sort")
         errors = {
@@ -90,6 +94,11 @@ class GroupFilter(ListFilter):
         return self.by == "error"
 
     @property
+    def source_table(self) -> str | None:
+        """The stored value of `source`, or None for all sources."""
+        return get_source_table(self.source)
+
+    @property
     def is_unassigned(self) -> bool:
         """True if the filter selects unassigned groups."""
         return self.owner == UNASSIGNED
@@ -98,4 +107,4 @@ class GroupFilter(ListFilter):
         if self.is_by_error:
             return super().describe(display_values)
         title = _("Dead letters by %(attribute)s") % {"attribute": GROUPED_BY[self.by]}
-        return f"{title} ({self.chips()[0]})" if self.q else title
+        return title if self.is_empty else f"{title} ({', '.join(map(str, self.chips()))})"

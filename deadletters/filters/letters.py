@@ -85,6 +85,20 @@ class SourceField(TextField):
         return str(capfirst(get_label(value))) if value in self.suggestions else value
 
 
+class SingleSourceField(SourceField):
+    """Exactly one source, for figures that are counted by source."""
+
+    def validate(self, value: str) -> None:
+        super().validate(value)
+        if value == OTHER_SOURCES:
+            raise ValidationError(_("Enter the name of one source."), code="invalid")
+
+
+def get_source_table(source: str) -> str | None:
+    """Return the stored value of a `source` parameter, or None unless it selects exactly one source."""
+    return None if source == OTHER_SOURCES else SOURCES.get(source, source) or None
+
+
 @dataclass(frozen=True, kw_only=True)
 class LetterFilter(TimeRangeFilter):
     """Selects dead letters. `since` and `until` apply to the time at which a letter was dead-lettered."""
@@ -97,7 +111,7 @@ class LetterFilter(TimeRangeFilter):
     type: str = term(TextField(label=_("Type"), help_text=_("Message type"), max_length=MAX_NAME))
     reason: str = term(ReasonField(REASONS, label=_("Reason"), help_text=_("Failure reason")))
     cause: str = term(CodeField(CAUSES, label=_("Cause"), help_text=_("Why the queue stopped retrying")))
-    source: str = term(SourceField(label=_("Source"), help_text=_("Queue that the message came from")))
+    source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
     destination: str = term(TextField(label=_("Destination"), help_text=_("Outbox destination"), max_length=MAX_NAME))
     perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
     stream: str = term(IdField(label=_("Stream"), help_text=_("Stream ID")))
@@ -158,7 +172,7 @@ class LetterFilter(TimeRangeFilter):
     @property
     def source_table(self) -> str | None:
         """The stored value of `source`, or None unless the filter selects exactly one source."""
-        return None if self.is_other_source else SOURCES.get(self.source, self.source) or None
+        return get_source_table(self.source)
 
     @property
     def is_unassigned(self) -> bool:

@@ -8,12 +8,15 @@ LOCK_TIMEOUT = "10s"
 
 # Each statement appends the difference between the actual and the recorded counts, for the roll-up to apply.
 _CORRECT_GROUPS = """
-INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n)
-SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n)
-  FROM (SELECT fingerprint, version, source_table, recovery_status, operator_disposition, -n AS n
+INSERT INTO deadletters_group_deltas (fingerprint, version, source_table, recovery_status, operator_disposition, n,
+                                      seen_at)
+SELECT fingerprint, version, source_table, recovery_status, operator_disposition, sum(n),
+       CASE WHEN sum(n) > 0 THEN max(seen_at) END
+  FROM (SELECT fingerprint, version, source_table, recovery_status, operator_disposition, -n AS n, NULL AS seen_at
           FROM deadletters_group_totals
         UNION ALL
-        SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition, 1
+        SELECT error_fingerprint, error_fingerprint_version, source_table, recovery_status, operator_disposition, 1,
+               dead_lettered_at
           FROM wh_dead_letters) c
  GROUP BY 1, 2, 3, 4, 5 HAVING sum(n) <> 0
 """

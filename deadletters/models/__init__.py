@@ -6,6 +6,7 @@ from deadletters.models.api import IdempotencyKey
 from deadletters.models.connectors import ConnectorState, MessageSuccess
 from deadletters.models.groups import (
     FailureGroup,
+    FingerprintSource,
     GroupAlias,
     GroupCount,
     GroupDelta,
@@ -52,6 +53,7 @@ __all__ = [
     "Disposition",
     "ExhaustedAction",
     "FailureGroup",
+    "FingerprintSource",
     "Generation",
     "GroupAlias",
     "GroupCount",

@@ -26,6 +26,8 @@ class AlertRule(models.Model):
     name = models.CharField(max_length=100)
     kind = models.CharField("condition", max_length=20, choices=AlertKind)
     channel = models.CharField(max_length=100)
+    # The `source_table` of the letters that the rule is about. Empty for all sources.
+    source = models.CharField(max_length=200, blank=True, default="")
     message_type = models.CharField(
         max_length=200,
         blank=True,

@@ -197,6 +197,29 @@ class SourceCount(models.Model):
         required_db_vendor = "postgresql"
 
 
+class FingerprintSource(models.Model):
+    """When a source failed with a fingerprint, excluding pending deltas.
+
+    Attributes:
+        created_at: When the first failure was counted. An imported letter can be much older.
+        regressed_at: When the source first failed in the group's latest regression. It belongs to an earlier
+            regression if it is before the group's `state_at`.
+    """
+
+    pk = models.CompositePrimaryKey("source_table", "fingerprint", "version")
+    source_table = models.TextField()
+    fingerprint = models.CharField(max_length=16)
+    version = models.SmallIntegerField()
+    first_seen_at = models.DateTimeField()
+    last_seen_at = models.DateTimeField()
+    created_at = models.DateTimeField(db_default=Now())
+    regressed_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "deadletters_fingerprint_sources"
+        required_db_vendor = "postgresql"
+
+
 class GroupDelta(models.Model):
     """A pending change to the counters.
 
@@ -221,13 +244,17 @@ class GroupDelta(models.Model):
 
 
 class GroupHour(models.Model):
-    """The number of dead-letterings by fingerprint, hour and generation (build), for trend charts."""
+    """The number of dead-letterings by fingerprint, hour, generation (build) and source, for trend charts.
 
-    pk = models.CompositePrimaryKey("fingerprint", "version", "hour", "generation")
+    The source is empty for letters that were purged before trends were counted by source.
+    """
+
+    pk = models.CompositePrimaryKey("fingerprint", "version", "hour", "generation", "source_table")
     fingerprint = models.CharField(max_length=16)
     version = models.SmallIntegerField()
     hour = models.DateTimeField()
     generation = models.TextField()
+    source_table = models.TextField(db_default="")
     occurrence_count = models.IntegerField(db_default=0)
 
     class Meta:
@@ -242,9 +269,10 @@ class GroupHour(models.Model):
 class HourlyTotal(models.Model):
     """`GroupHour` summed over all fingerprints."""
 
-    pk = models.CompositePrimaryKey("hour", "generation")
+    pk = models.CompositePrimaryKey("hour", "generation", "source_table")
     hour = models.DateTimeField()
     generation = models.TextField()
+    source_table = models.TextField(db_default="")
     occurrence_count = models.IntegerField(db_default=0)
 
     class Meta:
@@ -253,11 +281,12 @@ class HourlyTotal(models.Model):
 
 
 class MinuteTotal(models.Model):
-    """The number of dead-letterings by minute and generation, for the overview. Only the last two hours are kept."""
+    """The number of dead-letterings by minute, generation and source, for the overview. Kept for two hours."""
 
-    pk = models.CompositePrimaryKey("minute", "generation")
+    pk = models.CompositePrimaryKey("minute", "generation", "source_table")
     minute = models.DateTimeField()
     generation = models.TextField()
+    source_table = models.TextField(db_default="")
     occurrence_count = models.IntegerField(db_default=0)
 
     class Meta:

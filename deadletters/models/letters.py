@@ -196,6 +196,12 @@ class DeadLetter(models.Model):
                 fields=["failure_reason", "-dead_lettered_at", "-dead_letter_id"],
                 condition=Q(failure_reason__isnull=False),
             ),
+            # The last two columns let a scan skip other statuses and groups without reading their rows.
+            models.Index(
+                name="wh_dead_letters_by_source",
+                fields=["source_table", "-dead_lettered_at", "-dead_letter_id", "recovery_status", "error_fingerprint"],
+                condition=Q(dead_lettered_at__isnull=False),
+            ),
             # For open letters with a given reason.
             models.Index(
                 name="wh_dead_letters_open_by_reason",

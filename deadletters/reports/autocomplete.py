@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 
 from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES
+from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryStatus, SubjectCount
 from queues.core.redaction import mask_text
 from queues.models import Destination, PerspectiveSubscription
@@ -51,8 +52,7 @@ def suggest_values(key: str, term: str) -> Sequence[str]:
             values = subscriptions.values_list("perspective_name", flat=True)[:SAMPLE_SIZE]
         case "source":
             # The built-in sources are fixed choices of the filter, so only external ones are added here.
-            tables = letters.values_list("source_table", flat=True)[:SAMPLE_SIZE]
-            values = [table for table in tables if table not in SOURCES.values()]
+            values = [source for source in list_sources() if source not in SOURCES]
         case "subject":
             subjects = SubjectCount.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).order_by("-n")
             values = [f"{subject_type}:" for subject_type in subjects.values_list("type", flat=True)[:SAMPLE_SIZE]]

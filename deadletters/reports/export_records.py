@@ -33,7 +33,8 @@ def serialize_group(row: GroupRow) -> dict[str, Any]:
         "disposition": DISPOSITION_NAMES[group.operator_disposition],
         "owner": group.owner,
         "muted_until_count": group.muted_until_count,
-        **_serialize_times(group, "muted_until", "first_seen_at", "last_seen_at"),
+        **_serialize_times(group, "muted_until"),
+        **_serialize_times(row, "first_seen_at", "last_seen_at"),
         "letters": _serialize_counts(row.by_status),
         "active_run_id": row.active_run_id and str(row.active_run_id),
     }

@@ -1,4 +1,7 @@
-"""Queries for the overview page. Numbers come from the rolled-up counters or from bounded index scans."""
+"""Queries for the overview page. Numbers come from the rolled-up counters or from bounded index scans.
+
+A `source` is the stored name of the only source to report on, or None for all sources.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -6,22 +9,24 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import Count, Max, Q
+from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 
 from deadletters.audit import queries
 from deadletters.audit.log import DENIED
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.db import fetch_all
 from deadletters.filters import CursorPage, SubjectFilter
-from deadletters.groups.queries import counts, group_rows, listing, lookup, trends
+from deadletters.groups.queries import counts, group_rows, listing, lookup, sources, trends
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import (
     DeadLetter,
+    DeadLetterSubject,
     FailureGroup,
     GroupState,
     Occurrence,
     OperatorAction,
     RecoveryOutcome,
-    RecoveryRun,
     RecoveryStatus,
     RunState,
 )
@@ -40,12 +45,17 @@ LAST_BUILDS = 3
 LAST_ACTIONS = 10
 RECOVERY_PERIOD = timedelta(days=7)
 RECOVERY_SAMPLE_SIZE = 1_000
+RECOVERY_SCAN_LIMIT = 10_000
+"""The number of latest recoveries among which those of one source are looked for."""
+SUBJECT_SAMPLE_SIZE = 1_000
+"""The number of a source's newest open letters from which its top subjects are chosen."""
 
 _COUNT_BY_STATUS = """
 SELECT recovery_status, sum(n)::bigint
-  FROM (SELECT recovery_status, n FROM deadletters_source_counts
+  FROM (SELECT source_table, recovery_status, n FROM deadletters_source_counts
         UNION ALL
-        SELECT recovery_status, n FROM deadletters_group_deltas) c
+        SELECT source_table, recovery_status, n FROM deadletters_group_deltas) c
+ WHERE source_table = coalesce(%s, source_table)
  GROUP BY 1
 """
 
@@ -62,6 +72,7 @@ class Summary:
         is_rate_sampled: The sample size was reached, so the rate covers only part of the period.
         workers: Workers whose last heartbeat is within INSTANCE_TIMEOUT_SECONDS.
         last_heartbeat_at: The newest heartbeat of any worker.
+        has_own_workers: The workers are those of the source, rather than those of the dashboard's queues.
     """
 
     open: int
@@ -75,6 +86,7 @@ class Summary:
     is_rate_sampled: bool
     workers: int
     last_heartbeat_at: datetime | None
+    has_own_workers: bool
 
     @property
     def success_rate(self) -> int | None:
@@ -99,54 +111,83 @@ class Build:
     is_live: bool
 
 
-def get_summary(*, now: datetime) -> Summary:
+def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     """Return the headline figures."""
-    by_status = Counter[int](dict(fetch_all(_COUNT_BY_STATUS, [])))
+    by_status = Counter[int](dict(fetch_all(_COUNT_BY_STATUS, [source])))
     last_hour_start = trends.LAST_HOUR.axis(now).start
-    open_letters = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING)
-    ended = Occurrence.objects.filter(recovery_ended_at__gte=now - RECOVERY_PERIOD).order_by("-recovery_ended_at")
-    outcomes = Counter(ended.values_list("outcome", flat=True)[:RECOVERY_SAMPLE_SIZE])
+    open_letters = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING)
+    outcomes, is_rate_sampled = _count_outcomes(now, source)
     # Skipped letters were not sent, and nobody knows whether redelivered ones succeeded.
     without_result = outcomes[RecoveryOutcome.SKIPPED] + outcomes[RecoveryOutcome.REDELIVERED]
-    alive = Q(last_heartbeat_at__gt=now - timedelta(seconds=queues_conf().instance_timeout_seconds))
-    workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
+    own = summarize_workers()[source] if source and has_workers(load_all_connectors().get(source)) else None
+    if own:
+        workers: dict[str, Any] = {"alive": own.live, "newest": own.last_seen_at}
+    else:
+        alive = Q(last_heartbeat_at__gt=now - timedelta(seconds=queues_conf().instance_timeout_seconds))
+        workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
     return Summary(
         open=by_status[RecoveryStatus.PENDING],
         held=by_status[RecoveryStatus.HELD],
         recovering=by_status[RecoveryStatus.RECOVERING],
-        last_hour=sum(count.failures for count in counts.get_minute_totals(last_hour_start)),
+        last_hour=sum(count.failures for count in counts.get_minute_totals(last_hour_start, source)),
         last_hour_start=last_hour_start,
         oldest=open_letters.only("dead_lettered_at", "message_type").order_by("dead_lettered_at", "pk").first(),
         completed=outcomes.total() - without_result,
-        is_rate_sampled=outcomes.total() == RECOVERY_SAMPLE_SIZE,
+        is_rate_sampled=is_rate_sampled,
         recovered=outcomes[RecoveryOutcome.RECOVERED],
         workers=workers["alive"],
         last_heartbeat_at=workers["newest"],
+        has_own_workers=own is not None,
     )
 
 
-def get_last_failure_time(*, now: datetime) -> datetime:
+def _get_letters(source: str | None) -> QuerySet[DeadLetter]:
+    letters = DeadLetter.objects.newest_first()
+    return letters.filter(source_table=source) if source else letters
+
+
+def _count_outcomes(now: datetime, source: str | None) -> tuple[Counter[str | None], bool]:
+    """Count the outcomes of the latest recoveries. Also return whether they cover only part of `RECOVERY_PERIOD`."""
+    ended = Occurrence.objects.filter(recovery_ended_at__gte=now - RECOVERY_PERIOD).order_by("-recovery_ended_at")
+    if source is None:
+        outcomes = Counter(ended.values_list("outcome", flat=True)[:RECOVERY_SAMPLE_SIZE])
+        return outcomes, outcomes.total() == RECOVERY_SAMPLE_SIZE
+    letter = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))
+    rows = ended.values_list("outcome", Subquery(letter.values("source_table")))[:RECOVERY_SCAN_LIMIT]
+    return Counter(outcome for outcome, table in rows if table == source), len(rows) == RECOVERY_SCAN_LIMIT
+
+
+def get_last_failure_time(*, now: datetime, source: str | None = None) -> datetime:
     """Return when the newest letter failed, or `now` if there is none."""
-    return DeadLetter.objects.newest_first().values_list("dead_lettered_at", flat=True).first() or now
+    return _get_letters(source).values_list("dead_lettered_at", flat=True).first() or now
 
 
-def get_top_groups(since: datetime | None, *, now: datetime) -> Sequence[group_rows.GroupRow]:
+def get_top_groups(
+    since: datetime | None, *, now: datetime, source: str | None = None
+) -> Sequence[group_rows.GroupRow]:
     """Return the unmuted groups with the most open letters. `since` is the time of the user's previous visit."""
-    ranked_ids = [entry.id for entry in listing.rank_by_count("open", RANKED_GROUPS, now=now) if entry.count > 0]
+    if source:
+        ranking, _total = listing.rank_in_source(source, "open", RANKED_GROUPS, now=now)
+    else:
+        ranking = listing.rank_by_count("open", RANKED_GROUPS, now=now)
+    ranked_ids = [entry.id for entry in ranking if entry.count > 0]
     mute_fields = ("muted_until", "muted_until_generation", "muted_until_count", "letters")
     ranked = FailureGroup.objects.only(*mute_fields).in_bulk(ranked_ids)
     top_ids = [pk for pk in ranked_ids if pk in ranked and not ranked[pk].is_muted(now)][:TOP_GROUPS]
-    return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since)
+    return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since, source=source)
 
 
-def get_changes_since(since: datetime) -> ChangesSinceVisit:
+def get_changes_since(since: datetime, source: str | None = None) -> ChangesSinceVisit:
     """Summarize the failures since the user's previous visit. The counts stop at `COUNT_CAP` + 1."""
-    letters = DeadLetter.objects.filter(dead_lettered_at__gte=since).newest_first().values("pk")
+    letters = _get_letters(source).filter(dead_lettered_at__gte=since).values("pk")[: COUNT_CAP + 1].count()
+    if source:
+        changes = sources.get_changes(source, since, limit=COUNT_CAP + 1)
+        return ChangesSinceVisit(letters=letters, new=len(changes.new), regressed=len(changes.regressed))
     group_counts = FailureGroup.objects.filter(last_seen_at__gte=since)[: COUNT_CAP + 1].aggregate(
         new=Count("pk", filter=Q(first_seen_at__gt=since)),
         regressed=Count("pk", filter=Q(state=GroupState.REGRESSED, state_at__gt=since)),
     )
-    return ChangesSinceVisit(letters=letters[: COUNT_CAP + 1].count(), **group_counts)
+    return ChangesSinceVisit(letters=letters, **group_counts)
 
 
 def get_actions_by_others(since: datetime, user: Any) -> Sequence[queries.AuditEntry]:
@@ -155,15 +196,19 @@ def get_actions_by_others(since: datetime, user: Any) -> Sequence[queries.AuditE
     return queries.get_latest(actions, LAST_ACTIONS)
 
 
-def get_top_subjects() -> Sequence[subjects.SubjectRow]:
-    """Return the subjects with the most open letters."""
-    return subjects.get_page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]
+def get_top_subjects(source: str | None = None) -> Sequence[Any]:
+    """Return the subjects with the most open letters, each with its `type`, `id` and number of `open` letters."""
+    if source is None:
+        return subjects.get_page(SubjectFilter(size=25)).rows[:TOP_SUBJECTS]
+    sample = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING).values("pk")[:SUBJECT_SAMPLE_SIZE]
+    rows = DeadLetterSubject.objects.filter(dead_letter__in=sample).values("type", "id")
+    return list(rows.annotate(open=Count("dead_letter", distinct=True)).order_by("-open", "type", "id")[:TOP_SUBJECTS])
 
 
-def get_unfinished_runs() -> CursorPage[runs.RunRow]:
+def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
     """Return the newest active or scheduled runs and their total. Drafts are excluded."""
     states = [RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
-    unfinished = RecoveryRun.objects.filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
+    unfinished = sources.get_runs(source).filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     newest = list(unfinished.order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
     totals = runs.count_items_by_run([run.run_id for run in newest])
     groups = lookup.get_groups_by_id(run.group_id for run in newest if run.group_id)
@@ -174,10 +219,10 @@ def get_unfinished_runs() -> CursorPage[runs.RunRow]:
     return CursorPage(rows=rows, total=unfinished.values("pk")[: COUNT_CAP + 1].count())
 
 
-def get_latest_builds() -> Sequence[Build]:
+def get_latest_builds(source: str | None = None) -> Sequence[Build]:
     """Return the most recent builds, newest first."""
     live = {(build.service, build.name) for build in heartbeat.get_live_builds()}
     return [
         Build(replayed=row, is_live=(row.generation.service, row.generation.build) in live)
-        for row in replays.summarize_recent_builds(LAST_BUILDS)
+        for row in replays.summarize_recent_builds(LAST_BUILDS, source)
     ]

@@ -13,6 +13,7 @@ from django.db.models.functions import Greatest, Left
 from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import describe
+from deadletters.core.labels import source_label
 from deadletters.filters import Cursor, CursorPage
 from deadletters.groups.queries import counts
 from deadletters.letters.queries.detail import MAX_NOTES, get_stream_name
@@ -100,11 +101,13 @@ class SubjectError:
     Attributes:
         latest: The letter that failed last.
         message: The masked first line of its error.
+        sources: The sources of the letters.
     """
 
     group_id: UUID | None
     latest: DeadLetter
     message: str
+    sources: Sequence[str]
     open: int
     total: int
 
@@ -114,19 +117,21 @@ class SubjectSummary:
     """The most frequent errors of a subject, open ones first, and the subjects that share its letters.
 
     Attributes:
+        by_source: Letter counts by source and then by recovery status.
         more_errors: The number of distinct errors that are not listed.
         related: Dictionaries with a subject's `subject_type` and unmasked `subject_id`, and its shared `letters`.
         sample_size: The number of letters summarized, at most `SUMMARY_LETTERS`.
     """
 
     errors: Sequence[SubjectError]
+    by_source: Mapping[str, Mapping[int, int]]
     more_errors: int
     related: Sequence[Mapping[str, Any]]
     sample_size: int
 
 
 def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
-    """Summarize a subject's letters by error and by their other subjects."""
+    """Summarize a subject's letters by error, by source and by their other subjects."""
     key = get_subject_key(subject_type, subject_id)
     links = DeadLetterSubject.objects.filter(subject_key=key).order_by("-dead_letter_id")
     letter_ids = list(links.values_list("dead_letter_id", flat=True)[:SUMMARY_LETTERS])
@@ -134,7 +139,13 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
         DeadLetter.objects.filter(pk__in=letter_ids)
         .order_by()
         .values_list(
-            "dead_lettered_at", "pk", "error_fingerprint", "error_fingerprint_version", "recovery_status", named=True
+            "dead_lettered_at",
+            "pk",
+            "error_fingerprint",
+            "error_fingerprint_version",
+            "recovery_status",
+            "source_table",
+            named=True,
         )
     )
     letters = sorted(sample, reverse=True)
@@ -142,7 +153,9 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
     group_ids: dict[object, UUID] = {(row.fingerprint, row.version): row.group_id for row in fingerprints}
 
     by_error = defaultdict(list)
+    by_source: defaultdict[str, Counter[int]] = defaultdict(Counter)
     for letter in letters:
+        by_source[letter.source_table][letter.recovery_status] += 1
         fingerprint = (letter.error_fingerprint, letter.error_fingerprint_version)
         by_error[group_ids.get(fingerprint, fingerprint)].append(letter)
     open_counts = {
@@ -160,6 +173,7 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
             group_id=error if isinstance(error, UUID) else None,
             latest=latest,
             message=mask_error_line(latest.error_prefix or "")[:SHOWN_ERROR_LENGTH],
+            sources=sorted({letter.source_table for letter in by_error[error]}),
             open=open_counts[error],
             total=len(by_error[error]),
         )
@@ -175,6 +189,7 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
     )
     return SubjectSummary(
         errors=errors,
+        by_source={source: dict(by_source[source]) for source in sorted(by_source)},
         more_errors=len(by_error) - len(top),
         related=list(related[:MAX_RELATED]),
         sample_size=len(letters),
@@ -243,6 +258,9 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
 def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     """Return the newest failures, recoveries, notes and operator actions of these letters."""
     message_types = {row.letter.pk: row.letter.message_type for row in rows}
+    if len({row.letter.source_table for row in rows}) > 1:
+        for letter in (row.letter for row in rows):
+            message_types[letter.pk] += f" ({source_label(letter.source_table)})"
     events = []
 
     def add(letter_id: Any, at: datetime, kind: str, summary: str, *, text: str = "", by: str = "") -> None:

@@ -132,6 +132,18 @@ CREATE TRIGGER deadletters_subjects_inserted AFTER INSERT ON deadletters_subject
 CREATE TRIGGER deadletters_subjects_deleted AFTER DELETE ON deadletters_subjects
     REFERENCING OLD TABLE AS changed_rows FOR EACH STATEMENT EXECUTE FUNCTION deadletters_count_subjects();
 
+-- Record the first failure of each source in its group's current regression. p_failures has the `last` failure of each
+-- fingerprint and source in one roll-up.
+-- Locks: none beyond those of the roll-up.
+CREATE FUNCTION deadletters_mark_regressed_sources(p_failures jsonb) RETURNS void LANGUAGE sql AS $$
+    UPDATE deadletters_fingerprint_sources s SET regressed_at = e.last
+      FROM jsonb_to_recordset(p_failures) AS e(source_table text, fingerprint varchar, version smallint, last timestamptz)
+      JOIN deadletters_group_fingerprints f USING (fingerprint, version)
+      JOIN deadletters_failure_groups g USING (group_id)
+     WHERE (s.source_table, s.fingerprint, s.version) = (e.source_table, e.fingerprint, e.version)
+       AND g.state = 'regressed' AND e.last >= g.state_at AND (s.regressed_at IS NULL OR s.regressed_at < g.state_at)
+$$;
+
 -- Apply up to p_limit deltas to the group counts and trends, and create a group for each new fingerprint of version
 -- p_min_version or later. A group regresses if a letter fails after it was resolved, or on the build that was meant
 -- to fix it.
@@ -164,32 +176,44 @@ BEGIN
         ON CONFLICT (source_table, recovery_status, operator_disposition)
         DO UPDATE SET n = c.n + excluded.n
     ), update_hourly_totals AS (
-        INSERT INTO deadletters_hourly_totals AS h (hour, generation, occurrence_count)
-        SELECT hour, generation, sum(occurrence_count)
-          FROM deltas WHERE occurrence_count <> 0 GROUP BY 1, 2 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2
-        ON CONFLICT (hour, generation) DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
+        INSERT INTO deadletters_hourly_totals AS h (hour, generation, source_table, occurrence_count)
+        SELECT hour, generation, source_table, sum(occurrence_count)
+          FROM deltas WHERE occurrence_count <> 0 GROUP BY 1, 2, 3 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2, 3
+        ON CONFLICT (hour, generation, source_table)
+        DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
     ), update_minute_totals AS (
-        INSERT INTO deadletters_minute_totals AS m (minute, generation, occurrence_count)
-        SELECT minute, generation, sum(occurrence_count)
+        INSERT INTO deadletters_minute_totals AS m (minute, generation, source_table, occurrence_count)
+        SELECT minute, generation, source_table, sum(occurrence_count)
           FROM deltas WHERE minute >= now() - interval '2 hours'
-         GROUP BY 1, 2 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2
-        ON CONFLICT (minute, generation) DO UPDATE SET occurrence_count = m.occurrence_count + excluded.occurrence_count
+         GROUP BY 1, 2, 3 HAVING sum(occurrence_count) <> 0 ORDER BY 1, 2, 3
+        ON CONFLICT (minute, generation, source_table)
+        DO UPDATE SET occurrence_count = m.occurrence_count + excluded.occurrence_count
     ), update_group_hours AS (
-        INSERT INTO deadletters_group_hours AS h (fingerprint, version, hour, generation, occurrence_count)
-        SELECT fingerprint, version, hour, generation, sum(occurrence_count)
-          FROM deltas WHERE occurrence_count <> 0 GROUP BY 1, 2, 3, 4 ORDER BY 1, 2, 3, 4
-        ON CONFLICT (fingerprint, version, hour, generation) DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
-    ), per_fingerprint AS (
-        SELECT fingerprint, version, min(seen_at) AS first, max(seen_at) AS last,
+        INSERT INTO deadletters_group_hours AS h (fingerprint, version, hour, generation, source_table, occurrence_count)
+        SELECT fingerprint, version, hour, generation, source_table, sum(occurrence_count)
+          FROM deltas WHERE occurrence_count <> 0 GROUP BY 1, 2, 3, 4, 5 ORDER BY 1, 2, 3, 4, 5
+        ON CONFLICT (fingerprint, version, hour, generation, source_table)
+        DO UPDATE SET occurrence_count = h.occurrence_count + excluded.occurrence_count
+    ), per_source AS (
+        SELECT fingerprint, version, source_table, min(seen_at) AS first, max(seen_at) AS last,
                jsonb_object_agg(generation, seen_at ORDER BY seen_at) FILTER (WHERE occurrence_count > 0) AS last_seen_by_build,
                count(*) AS changes
-          FROM deltas GROUP BY 1, 2
+          FROM deltas GROUP BY 1, 2, 3
+    ), update_fingerprint_sources AS (
+        INSERT INTO deadletters_fingerprint_sources AS s (source_table, fingerprint, version, first_seen_at, last_seen_at)
+        SELECT source_table, fingerprint, version, first, last FROM per_source WHERE last IS NOT NULL ORDER BY 1, 2, 3
+        ON CONFLICT (source_table, fingerprint, version)
+        DO UPDATE SET first_seen_at = least(s.first_seen_at, excluded.first_seen_at),
+                      last_seen_at = greatest(s.last_seen_at, excluded.last_seen_at)
     )
-    SELECT jsonb_agg(to_jsonb(s)), sum(s.changes) INTO v_fingerprints, v_applied FROM per_fingerprint s;
+    SELECT jsonb_agg(to_jsonb(s)), sum(s.changes) INTO v_fingerprints, v_applied FROM per_source s;
 
     WITH ungrouped AS (
         SELECT gen_random_uuid() AS group_id, e.fingerprint, e.version, e.first, e.last, l.*
-          FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, first timestamptz, last timestamptz)
+          FROM (SELECT fingerprint, version, min(first) AS first, max(last) AS last
+                  FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, first timestamptz,
+                       last timestamptz)
+                 GROUP BY 1, 2) e
          CROSS JOIN LATERAL (
                SELECT l.dead_letter_id, l.message_type, l.error_line, l.dead_lettered_at
                  FROM wh_dead_letters l
@@ -209,13 +233,13 @@ BEGIN
     UPDATE deadletters_failure_groups g
        SET last_seen_at = greatest(g.last_seen_at, s.last), first_seen_at = least(g.first_seen_at, s.first),
            letters = n.letters, open_letters = n.open,
-           state = CASE WHEN s.regressed THEN 'regressed' ELSE g.state END,
-           state_at = CASE WHEN s.regressed THEN s.last ELSE g.state_at END,
-           row_version = g.row_version + CASE WHEN s.regressed THEN 1 ELSE 0 END
+           state = CASE WHEN s.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
+           state_at = coalesce(s.regressed_at, g.state_at),
+           row_version = g.row_version + CASE WHEN s.regressed_at IS NULL THEN 0 ELSE 1 END
       FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
-                   bool_or(CASE r.state WHEN 'resolved' THEN e.last > r.state_at
-                                        WHEN 'fixed' THEN (e.last_seen_by_build ->> r.fixed_in_generation)::timestamptz > r.state_at
-                                        ELSE false END) AS regressed
+                   min(e.last) FILTER (WHERE r.state_at < CASE r.state
+                       WHEN 'resolved' THEN e.last
+                       WHEN 'fixed' THEN (e.last_seen_by_build ->> r.fixed_in_generation)::timestamptz END) AS regressed_at
               FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, first timestamptz,
                    last timestamptz, last_seen_by_build jsonb)
               JOIN deadletters_group_fingerprints f ON f.fingerprint = e.fingerprint AND f.version = e.version
@@ -230,6 +254,8 @@ BEGIN
                    WHERE c.fingerprint = f.fingerprint AND c.version = f.version LIMIT 10000) c
             WHERE f.group_id = s.group_id) n
      WHERE g.group_id = s.group_id;
+
+    PERFORM deadletters_mark_regressed_sources(v_fingerprints);
     RETURN coalesce(v_applied, 0);
 END $$;
 

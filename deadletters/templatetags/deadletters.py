@@ -21,7 +21,15 @@ from django.utils.translation import gettext_lazy, ngettext
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
 from deadletters.core import dates
-from deadletters.core.labels import display_name, format_time_unit, get_label, get_title, group_title, letter_count
+from deadletters.core.labels import (
+    display_name,
+    format_time_unit,
+    get_label,
+    get_title,
+    group_title,
+    letter_count,
+    source_label,
+)
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.letters.actions import BULK_ACTIONS, Action
@@ -29,7 +37,6 @@ from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoverySta
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate, mask_subject, mask_text
-from queues.models import Source
 
 register = template.Library()
 
@@ -42,12 +49,6 @@ MAX_LINKED_SUBJECT_LENGTH = 1_000
 MAX_COUNTED = 10_000
 
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
-_SOURCE_LABELS: Mapping[str, object] = {
-    Source.INBOX: gettext_lazy("Inbox"),
-    Source.OUTBOX: gettext_lazy("Outbox"),
-    Source.PERSPECTIVE: gettext_lazy("Perspectives"),
-    Source.BROKER: gettext_lazy("Broker"),
-}
 _CAUSE_LABELS = {
     "attempts_exhausted": gettext_lazy("All delivery attempts failed."),
     "terminal": gettext_lazy("The handler reported a permanent failure."),
@@ -135,6 +136,7 @@ def failure_label(letter: DeadLetter) -> str:
 register.filter(display_name)
 register.filter(group_title)
 register.filter(letter_count)
+register.filter(source_label)
 register.filter("label", stringfilter(get_label))
 
 
@@ -142,12 +144,6 @@ register.filter("label", stringfilter(get_label))
 def cause_label(cause: str | None) -> str:
     """Return a sentence that explains why the message was dead-lettered."""
     return str(_CAUSE_LABELS[cause]) if cause in _CAUSE_LABELS else _("The source did not record a cause.")
-
-
-@register.filter
-def source_label(source: str) -> str:
-    """Return the display name of a source table."""
-    return str(_SOURCE_LABELS[source]) if source in _SOURCE_LABELS else source
 
 
 _MODULE_PREFIX = re.compile(r"^(?:[A-Za-z_]\w*\.)+(?=[A-Z]\w*(?: \[[^\]\n]{1,40}\])?(?::|$))")

@@ -3,22 +3,51 @@
 `objects` is the result of `get_filter_objects()`: the groups, runs and letters that the filter refers to by ID.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from urllib.parse import urlencode
 
 from django import template
 
 from deadletters.common.text import escape_controls
-from deadletters.core.labels import display_name, group_title
-from deadletters.filters import Chip, ListFilter, search
+from deadletters.core.labels import display_name, group_title, source_label
+from deadletters.filters import Chip, ListFilter, get_source_table, search
 from deadletters.groups.queries.filter_objects import FilterObject
+from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import FailureGroup, RecoveryRun
 from deadletters.templatetags.deadletters import shorten
 from deadletters.templatetags.deadletters_runs import run_title
 
 MAX_TITLE_LENGTH = 80
+MAX_SOURCE_NAMES = 3
 
 register = template.Library()
 register.filter("suggest_correction", search.suggest_correction)
+register.filter("source_value", get_filter_value)
+
+
+@register.filter
+def source_name(source: str) -> str:
+    """Return the masked display name of a `source` parameter."""
+    return display_name(source_label(get_source_table(source) or ""))
+
+
+@register.filter
+def source_names(tables: Collection[str]) -> str:
+    """Return the masked display names of the first few source tables, and the number of the others."""
+    names = ", ".join(display_name(source_label(table)) for table in list(tables)[:MAX_SOURCE_NAMES])
+    return f"{names} +{len(tables) - MAX_SOURCE_NAMES}" if len(tables) > MAX_SOURCE_NAMES else names
+
+
+@register.filter
+def with_source(url: str, source: str) -> str:
+    """Add the `source` parameter to a URL, unless it is empty."""
+    return f"{url}{'&' if '?' in url else '?'}{urlencode({'source': source})}" if source else url
+
+
+@register.filter
+def and_source(source: str) -> str:
+    """Return the `source` parameter for the end of a query string, or "" if it is empty."""
+    return f"&{urlencode({'source': source})}" if source else ""
 
 
 @register.simple_tag

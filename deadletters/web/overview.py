@@ -13,89 +13,118 @@ from django.views.decorators.http import require_safe
 from deadletters.core import permissions, visits
 from deadletters.core.sections import load_section
 from deadletters.groups.queries import trends
+from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter
 from deadletters.operations.queries import depth
 from deadletters.reports import overview as queries
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
+from deadletters.web.common.sources import check_source_param, get_source_filter
+from queues.core.sources import SOURCES
 
 
 class SectionDefinition(NamedTuple):
-    """A section's title, and the function that loads its data from the request and the current time."""
+    """A section's title, and the function that loads its data from the request, the time and the source."""
 
     title: str
-    load: Callable[[HttpRequest, datetime], Any]
+    load: Callable[[HttpRequest, datetime, str | None], Any]
 
 
-def _load_chart(request: HttpRequest, now: datetime) -> dict[str, Any]:
+def _load_chart(request: HttpRequest, now: datetime, source: str | None) -> dict[str, Any]:
     spans = trends.OVERALL_SPANS
-    span = trends.choose_span(spans, request.GET.get("trend", ""), queries.get_last_failure_time(now=now), now=now)
-    return {"spans": spans, "span": span, "chart": trends.get_overall_trend(span, now=now)}
+    last_failure_at = queries.get_last_failure_time(now=now, source=source)
+    span = trends.choose_span(spans, request.GET.get("trend", ""), last_failure_at, now=now)
+    return {"spans": spans, "span": span, "chart": trends.get_overall_trend(span, now=now, source=source)}
 
 
-def _load_groups(request: HttpRequest, now: datetime) -> Any:
-    return queries.get_top_groups(visits.get_previous_visit(request.session), now=now)
+def _load_groups(request: HttpRequest, now: datetime, source: str | None) -> Any:
+    return queries.get_top_groups(visits.get_previous_visit(request.session), now=now, source=source)
 
 
-def _load_activity(request: HttpRequest, _now: datetime) -> dict[str, Any]:
+def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> dict[str, Any]:
     since = visits.get_previous_visit(request.session)
     if since is None:
         return {}
-    actions = queries.get_actions_by_others(since, request.user)
-    return {"since": since, "changes": queries.get_changes_since(since), "actions": actions}
+    actions = () if source else queries.get_actions_by_others(since, request.user)
+    return {"since": since, "changes": queries.get_changes_since(since, source), "actions": actions}
+
+
+def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
+    return [row for row in depth.summarize_sources(now=now) if source in (None, row.source)]
 
 
 SECTIONS = {
-    "summary": SectionDefinition(gettext_noop("Summary"), lambda _request, now: queries.get_summary(now=now)),
+    "summary": SectionDefinition(
+        gettext_noop("Summary"), lambda _request, now, source: queries.get_summary(now=now, source=source)
+    ),
     "failures": SectionDefinition(gettext_noop("Failures"), _load_chart),
     "groups": SectionDefinition(gettext_noop("Needs attention"), _load_groups),
     "activity": SectionDefinition(gettext_noop("Since your last visit"), _load_activity),
-    "runs": SectionDefinition(gettext_noop("Active recovery runs"), lambda *_: queries.get_unfinished_runs()),
-    "queues": SectionDefinition(gettext_noop("Queues"), lambda _request, now: depth.summarize_sources(now=now)),
-    "subjects": SectionDefinition(gettext_noop("Most affected subjects"), lambda *_: queries.get_top_subjects()),
-    "builds": SectionDefinition(gettext_noop("Latest builds"), lambda *_: queries.get_latest_builds()),
+    "runs": SectionDefinition(
+        gettext_noop("Active recovery runs"), lambda _request, _now, source: queries.get_unfinished_runs(source)
+    ),
+    "queues": SectionDefinition(gettext_noop("Queues"), _load_queues),
+    "subjects": SectionDefinition(
+        gettext_noop("Most affected subjects"), lambda _request, _now, source: queries.get_top_subjects(source)
+    ),
+    "builds": SectionDefinition(
+        gettext_noop("Latest builds"), lambda _request, _now, source: queries.get_latest_builds(source)
+    ),
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 
 INLINE_SECTIONS = ("summary", "failures", "groups")
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
-_allow_trend = allow_params(trend=one_of(span.name for span in trends.OVERALL_SPANS))
+_allow_filters = allow_params(trend=one_of(span.name for span in trends.OVERALL_SPANS), source=check_source_param)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@_allow_trend
+@_allow_filters
 def overview(request: HttpRequest) -> HttpResponse:
     """Show the overview, or setup instructions if there are no dead letters, and record the visit."""
     visits.record_visit(request.session)
     previous_visit = visits.get_previous_visit(request.session)
     now = timezone.now()
+    filters = get_source_filter(request)
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
     is_empty = has_letters.value is False
     inline = ("summary",) if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
-    context = {"sections": sections, "is_empty": is_empty, "previous_visit": previous_visit, "now": now}
+    context = {
+        "sections": sections,
+        "is_empty": is_empty,
+        "previous_visit": previous_visit,
+        "now": now,
+        "source": filters.source,
+        "sources": load_section("sources", list_sources).value or [],
+        "has_queue": filters.source_table in (None, *SOURCES),
+    }
     return render(request, "deadletters/overview/overview.html", context)
 
 
 @require_permission(permissions.VIEW)
 @require_safe
-@_allow_trend
+@_allow_filters
 def section(request: HttpRequest, name: str) -> HttpResponse:
     """Show one section: as a fragment for htmx, otherwise as a page."""
     now = timezone.now()
     template = "_section.html" if wants_fragment(request) else "section.html"
-    context = {"section": _get_section_context(request, name, now, load=True), "now": now}
+    context = {
+        "section": _get_section_context(request, name, now, load=True),
+        "source": get_source_filter(request).source,
+        "now": now,
+    }
     return render(request, f"deadletters/overview/{template}", context)
 
 
 def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool) -> dict[str, Any]:
-    definition = SECTIONS[name]
+    definition, source = SECTIONS[name], get_source_filter(request).source_table
     return {
         "name": name,
         "title": definition.title,
         "template": f"deadletters/overview/_{name}.html",
-        "result": load_section(name, lambda: definition.load(request, now)) if load else None,
+        "result": load_section(name, lambda: definition.load(request, now, source)) if load else None,
     }

@@ -1,7 +1,8 @@
 """Exact counts for groups and subjects.
 
 Each function reads the rolled-up counts and the pending deltas in one statement, so a concurrent roll-up cannot
-cause a letter to be missed or counted twice. Counts of zero are omitted.
+cause a letter to be missed or counted twice. Counts of zero are omitted. A `source` is a stored name, or None for
+all sources.
 """
 
 from collections import Counter, defaultdict
@@ -87,21 +88,26 @@ def count_by_subject(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:
     return dict(counts)
 
 
-def get_hourly_counts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUID, Sequence[FailureCount]]:
+def get_hourly_counts(
+    group_ids: Sequence[UUID], since: datetime, source: str | None = None
+) -> Mapping[UUID, Sequence[FailureCount]]:
     """Return the hourly counts of each group, oldest first."""
     rows = fetch_all(
         """
         WITH fingerprints AS (SELECT * FROM deadletters_group_fingerprints WHERE group_id = ANY (%s))
         SELECT f.group_id, h.hour, h.generation, sum(h.occurrence_count)::bigint
-          FROM (SELECT fingerprint, version, hour, generation, occurrence_count FROM deadletters_group_hours
+          FROM (SELECT fingerprint, version, hour, generation, source_table, occurrence_count
+                  FROM deadletters_group_hours
                 UNION ALL
-                SELECT fingerprint, version, date_trunc('hour', minute, 'UTC'), generation, occurrence_count
+                SELECT fingerprint, version, date_trunc('hour', minute, 'UTC'), generation, source_table,
+                       occurrence_count
                   FROM deadletters_group_deltas) h
           JOIN fingerprints f USING (fingerprint, version)
          WHERE h.fingerprint = ANY (ARRAY(SELECT fingerprint FROM fingerprints)) AND h.hour >= %s
+           AND source_table = coalesce(%s, source_table)
          GROUP BY 1, 2, 3 HAVING sum(h.occurrence_count) > 0 ORDER BY 2, 3
         """,
-        [list(group_ids), since],
+        [list(group_ids), since, source],
     )
     counts: dict[UUID, list[FailureCount]] = {group_id: [] for group_id in group_ids}
     for group_id, *values in rows:
@@ -109,33 +115,34 @@ def get_hourly_counts(group_ids: Sequence[UUID], since: datetime) -> Mapping[UUI
     return counts
 
 
-def get_hourly_totals(since: datetime) -> Sequence[FailureCount]:
+def get_hourly_totals(since: datetime, source: str | None = None) -> Sequence[FailureCount]:
     """Return the hourly counts of all groups combined, oldest first."""
     rows = fetch_all(
         """
         SELECT hour, generation, sum(occurrence_count)::bigint
-          FROM (SELECT hour, generation, occurrence_count FROM deadletters_hourly_totals
+          FROM (SELECT hour, generation, source_table, occurrence_count FROM deadletters_hourly_totals
                 UNION ALL
-                SELECT date_trunc('hour', minute, 'UTC'), generation, occurrence_count FROM deadletters_group_deltas) h
-         WHERE hour >= %s
+                SELECT date_trunc('hour', minute, 'UTC'), generation, source_table, occurrence_count
+                  FROM deadletters_group_deltas) h
+         WHERE hour >= %s AND source_table = coalesce(%s, source_table)
          GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
         """,
-        [since],
+        [since, source],
     )
     return [FailureCount(*row) for row in rows]
 
 
-def get_minute_totals(since: datetime) -> Sequence[FailureCount]:
+def get_minute_totals(since: datetime, source: str | None = None) -> Sequence[FailureCount]:
     """Return the counts by minute of all groups combined, oldest first. Only the last two hours are stored."""
     rows = fetch_all(
         """
         SELECT minute, generation, sum(occurrence_count)::bigint
-          FROM (SELECT minute, generation, occurrence_count FROM deadletters_minute_totals
+          FROM (SELECT minute, generation, source_table, occurrence_count FROM deadletters_minute_totals
                 UNION ALL
-                SELECT minute, generation, occurrence_count FROM deadletters_group_deltas) m
-         WHERE minute >= %s
+                SELECT minute, generation, source_table, occurrence_count FROM deadletters_group_deltas) m
+         WHERE minute >= %s AND source_table = coalesce(%s, source_table)
          GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
         """,
-        [since],
+        [since, source],
     )
     return [FailureCount(*row) for row in rows]

@@ -1,6 +1,7 @@
 """Count letters by message type, reason, destination, stream, build or subject.
 
 Only subjects have stored counts. The other facets are counted in a bounded sample, and the page reports the bound.
+With a source filter, every facet is counted in a sample of that source's letters.
 """
 
 from collections.abc import Iterable, Sequence
@@ -42,6 +43,7 @@ class FacetCount:
         key: A hash of the value, which breaks ties in the sort order.
         is_capped: There are more letters than `total`.
         subject: The (type, ID) pair, for the subject facet.
+        source: The `source` parameter by which the letters were filtered.
     """
 
     facet: str
@@ -53,6 +55,7 @@ class FacetCount:
     total: int = 0
     is_capped: bool = False
     subject: tuple[str, str] | None = None
+    source: str = ""
 
     @cached_property
     def filters(self) -> LetterFilter | None:
@@ -64,7 +67,8 @@ class FacetCount:
         if self.subject and (":" in self.subject[0] or mask_subject(*self.subject) != self.subject[1]):
             return None
         try:
-            return LetterFilter.parse({"generation" if self.facet == "build" else self.facet: self.value})
+            name = "generation" if self.facet == "build" else self.facet
+            return LetterFilter.parse({name: self.value, "source": self.source})
         except ValidationError:
             return None
 
@@ -87,7 +91,13 @@ _INDEXED_FACETS = {
     "type": (f"left(l.message_type, {TYPE_PREFIX})", "text", ""),
     "reason": ("l.failure_reason", "int", -(2**31)),
 }
-_SAMPLED_FACETS = {"destination": "destination", "stream": "stream_id", "build": "generation"}
+_SAMPLED_FACETS = {
+    "destination": "destination",
+    "stream": "stream_id",
+    "build": "generation",
+    "type": f"left(message_type, {TYPE_PREFIX})",
+    "reason": "failure_reason",
+}
 
 # A loose index scan: one lookup per distinct value.
 _DISTINCT_VALUES = """
@@ -118,22 +128,37 @@ SELECT v.value, counts.open, counts.total, oldest.dead_lettered_at
         ORDER BY l.dead_lettered_at, l.dead_letter_id LIMIT 1) oldest
 """  # noqa: S608 - built from constants
 
+_SAMPLE = f"""
+SELECT {{columns}}, recovery_status, dead_lettered_at FROM wh_dead_letters
+ WHERE dead_lettered_at >= '{EARLIEST_TIME}' AND (%(source)s::text IS NULL OR source_table = %(source)s)
+ ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s
+"""  # noqa: S608 - built from constants
+
 _COUNT_SAMPLE = f"""
 SELECT *, sum(total) OVER () AS scanned
   FROM (SELECT value, md5(value)::uuid AS key,
                count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total,
                max(dead_lettered_at) AS last_seen, min(dead_lettered_at)
-          FROM (SELECT coalesce({{column}}::text, '') AS value, recovery_status, dead_lettered_at FROM wh_dead_letters
-                 WHERE dead_lettered_at >= '{EARLIEST_TIME}'
-                 ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) sample
+          FROM ({_SAMPLE.format(columns="coalesce({column}::text, '') AS value")}) sample
          GROUP BY value) counts
+"""  # noqa: S608 - built from constants
+
+_COUNT_SAMPLED_SUBJECTS = f"""
+WITH sample AS MATERIALIZED ({_SAMPLE.format(columns="dead_letter_id")})
+SELECT s.subject_key AS key, min(s.type), min(s.id),
+       count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total,
+       max(dead_lettered_at) AS last_seen, (SELECT count(*) FROM sample)
+  FROM sample
+ CROSS JOIN LATERAL (
+       SELECT subject_key, type, id FROM deadletters_subjects WHERE dead_letter_id = sample.dead_letter_id LIMIT 100) s
+ GROUP BY 1
 """  # noqa: S608 - built from constants
 
 _TOP_SUBJECTS = f"""
 SELECT c.subject_key AS key, c.type, c.id, c.n AS open, {{total}} AS total, c.last_seen_at AS last_seen,
        count(*) OVER ()
   FROM (SELECT * FROM deadletters_subject_counts
-         WHERE recovery_status = {RecoveryStatus.PENDING} AND n > 0 ORDER BY n DESC LIMIT %s) c
+         WHERE recovery_status = {RecoveryStatus.PENDING} AND n > 0 ORDER BY n DESC LIMIT %(scan_limit)s) c
 """  # noqa: S608 - built from constants
 _SUBJECT_TOTAL = "(SELECT sum(s.n)::bigint FROM deadletters_subject_counts s WHERE s.subject_key = c.subject_key)"
 
@@ -142,7 +167,7 @@ def get_facet_page(filters: GroupFilter) -> FacetPage:
     """Return one page of the facet `filters.by`, limited to values whose masked text contains `filters.q`."""
     if filters.by == "subject":
         return _get_subject_page(filters)
-    if filters.by in _INDEXED_FACETS:
+    if filters.by in _INDEXED_FACETS and not filters.source:
         return _get_indexed_page(filters)
     return _get_sampled_page(filters)
 
@@ -184,7 +209,14 @@ def _get_sampled_page(filters: GroupFilter) -> FacetPage:
     records, scanned = _fetch_candidates(_COUNT_SAMPLE.format(column=_SAMPLED_FACETS[filters.by]), SCAN_LIMIT, filters)
     rows = [
         FacetCount(
-            facet=filters.by, value=value, key=key, open=open_count, total=total, newest_at=newest, oldest_at=oldest
+            facet=filters.by,
+            value=reason_name(int(value)) if filters.by == "reason" else value,
+            source=filters.source,
+            key=key,
+            open=open_count,
+            total=total,
+            newest_at=newest,
+            oldest_at=oldest,
         )
         for value, key, open_count, total, newest, oldest in records
     ]
@@ -193,14 +225,18 @@ def _get_sampled_page(filters: GroupFilter) -> FacetPage:
 
 
 def _get_subject_page(filters: GroupFilter) -> FacetPage:
-    """Sort subjects by their rolled-up counts, then load exact counts for the page."""
-    sql = _TOP_SUBJECTS.format(total=_SUBJECT_TOTAL if filters.sort == "total" else "0")
-    records, scanned = _fetch_candidates(sql, MAX_SUBJECTS + 1, filters)
+    """Sort subjects by their rolled-up counts, then load exact counts for the page. A source's are sampled."""
+    if filters.source:
+        records, scanned = _fetch_candidates(_COUNT_SAMPLED_SUBJECTS, SCAN_LIMIT, filters)
+    else:
+        sql = _TOP_SUBJECTS.format(total=_SUBJECT_TOTAL if filters.sort == "total" else "0")
+        records, scanned = _fetch_candidates(sql, MAX_SUBJECTS + 1, filters)
     candidates = [
         FacetCount(
             facet="subject",
             value=f"{subject_type}:{subject_id}",
             subject=(subject_type, subject_id),
+            source=filters.source,
             key=key,
             open=open_count,
             total=total,
@@ -209,6 +245,8 @@ def _get_subject_page(filters: GroupFilter) -> FacetPage:
         for key, subject_type, subject_id, open_count, total, newest in records
     ]
     page = _paginate(candidates, filters)
+    if filters.source:
+        return replace(page, truncated=True, scan_limit=SCAN_LIMIT) if scanned >= SCAN_LIMIT else page
     exact_counts = counts.count_by_subject(row.key for row in page.rows)
     rows = []
     for row in page.rows:
@@ -223,13 +261,13 @@ def _fetch_candidates(sql: str, scan_limit: int, filters: GroupFilter) -> tuple[
     A search fetches every value, because it must compare masked text: even the length of a page filtered in SQL
     would reveal whether a secret matched.
     """
-    params: list[Any] = [scan_limit]
+    params: dict[str, Any] = {"scan_limit": scan_limit, "source": filters.source_table}
     if not filters.q:
         after = _get_cursor_position(filters)
-        condition = f"({filters.sort}, key) < (%s, %s)" if after else "true"
+        condition = f"({filters.sort}, key) < (%(rank)s, %(key)s)" if after else "true"
         order = f"{filters.sort} DESC, key DESC"
-        sql = f"SELECT * FROM ({sql}) facet WHERE {condition} ORDER BY {order} LIMIT %s"  # noqa: S608 - a validated choice
-        params += [*(after or ()), filters.size + 1]
+        sql = f"SELECT * FROM ({sql}) facet WHERE {condition} ORDER BY {order} LIMIT %(limit)s"  # noqa: S608 - a validated choice
+        params |= {"rank": after and after[0], "key": after and after[1], "limit": filters.size + 1}
     records = fetch_all(sql, params)
     return [record[:-1] for record in records], records[0][-1] if records else 0
 

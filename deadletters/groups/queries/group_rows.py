@@ -10,8 +10,8 @@ from django.db.models import Q
 
 from deadletters.core import visits
 from deadletters.core.db import fetch_all
-from deadletters.groups.queries import counts
-from deadletters.models import FailureGroup, RecoveryRun, RecoveryStatus, RunState
+from deadletters.groups.queries import counts, sources
+from deadletters.models import FailureGroup, RecoveryStatus, RunState
 from queues.core.redaction import mask_text
 
 TREND_HOURS = 24
@@ -25,19 +25,22 @@ SELECT f.group_id, count(*)
        SELECT FROM wh_dead_letters
         WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
           AND occurrence_count > 1 AND recovery_status = {RecoveryStatus.PENDING}
-        ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) l
- WHERE f.group_id = ANY (%s)
+          AND (%(source)s::text IS NULL OR source_table = %(source)s)
+        ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(cap)s) l
+ WHERE f.group_id = ANY (%(group_ids)s)
  GROUP BY 1
 """  # noqa: S608 - built from constants
 
 
 @dataclass(frozen=True, kw_only=True)
 class GroupRow:
-    """A row of the group list.
+    """A row of the group list. If it was built for one source, its figures cover only that source.
 
     Attributes:
         note: The masked beginning of the newest note.
         by_status: Letter counts by recovery status.
+        all_sources: The letter counts of the whole group.
+        first_seen_at: None, like `last_seen_at`, if the group has never had a letter from the source.
         hours: Failures in each of the last `TREND_HOURS` hours, oldest first.
         is_unread: The group appeared or regressed after the user's previous visit.
         failed_again: Open letters that failed again after a recovery, up to `FAILED_AGAIN_CAP`.
@@ -47,6 +50,9 @@ class GroupRow:
     group: FailureGroup
     note: str
     by_status: Mapping[int, int]
+    all_sources: counts.LetterCounts
+    first_seen_at: datetime | None
+    last_seen_at: datetime | None
     hours: Sequence[int]
     is_unread: bool
     failed_again: int
@@ -55,6 +61,10 @@ class GroupRow:
     @property
     def open(self) -> int:
         return self.by_status.get(RecoveryStatus.PENDING, 0)
+
+    @property
+    def open_in_all_sources(self) -> int:
+        return self.all_sources.by_status.get(RecoveryStatus.PENDING, 0)
 
     @property
     def held(self) -> int:
@@ -78,7 +88,7 @@ class GroupRow:
 
 
 def build_rows(
-    groups: Sequence[FailureGroup], *, now: datetime, previous_visit: datetime | None = None
+    groups: Sequence[FailureGroup], *, now: datetime, previous_visit: datetime | None = None, source: str | None = None
 ) -> Sequence[GroupRow]:
     """Return a row for each group.
 
@@ -86,17 +96,31 @@ def build_rows(
         groups: The groups. Only those from `lookup.get_groups_with_notes` get a note.
         now: The end of the trend.
         previous_visit: The time of the user's previous visit. If None, no group is unread.
+        source: The stored name of the only source to count, or None for all.
     """
     group_ids = [group.pk for group in groups]
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     hours = [current_hour - timedelta(hours=age) for age in reversed(range(TREND_HOURS))]
     letter_counts = counts.count_by_group(group_ids)
-    hourly_counts = counts.get_hourly_counts(group_ids, hours[0])
-    failed_again = dict(fetch_all(_COUNT_FAILED_AGAIN, [FAILED_AGAIN_CAP, group_ids]))
+    hourly_counts = counts.get_hourly_counts(group_ids, hours[0], source)
+    failed_again = dict(
+        fetch_all(_COUNT_FAILED_AGAIN, {"cap": FAILED_AGAIN_CAP, "group_ids": group_ids, "source": source})
+    )
 
     started = Q(state__in=[RunState.RUNNING, RunState.PAUSED])
     scheduled = Q(state__in=[RunState.PREPARING, RunState.READY], starts_at__isnull=False)
-    runs = RecoveryRun.objects.filter(started | scheduled, group_id__in=group_ids)
+    runs = sources.get_runs(source).filter(started | scheduled, group_id__in=group_ids)
+    if source:
+        seen = sources.get_seen(source, group_ids)
+        changes = (
+            sources.get_changes(source, previous_visit, limit=len(groups), group_ids=group_ids)
+            if previous_visit
+            else ()
+        )
+        unread = {group_id for changed in changes for group_id in changed}
+    else:
+        seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
+        unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
     active_run_ids = dict(runs.order_by("group_id", "-created_at").distinct("group_id").values_list("group_id", "pk"))
 
     rows = []
@@ -104,13 +128,18 @@ def build_rows(
         by_hour = Counter[datetime]()
         for hour, _generation, failures in hourly_counts[group.pk]:
             by_hour[hour] += failures
+        all_sources = letter_counts[group.pk]
+        first_seen_at, last_seen_at = seen.get(group.pk, (None, None))
         rows.append(
             GroupRow(
                 group=group,
                 note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
-                by_status=letter_counts[group.pk].by_status,
+                by_status=all_sources.by_source.get(source, {}) if source else all_sources.by_status,
+                all_sources=all_sources,
+                first_seen_at=first_seen_at,
+                last_seen_at=last_seen_at,
                 hours=[by_hour[hour] for hour in hours],
-                is_unread=visits.is_new(group, previous_visit),
+                is_unread=group.pk in unread,
                 failed_again=min(failed_again.get(group.pk, 0), FAILED_AGAIN_CAP),
                 active_run_id=active_run_ids.get(group.pk),
             )

@@ -1,6 +1,7 @@
 """Filter, sort and paginate the group list."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -11,6 +12,7 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter
 from deadletters.groups.queries import lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
+from deadletters.groups.queries.sources import SOURCE_GROUPS
 from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
 from queues.core.redaction import mask_text
 
@@ -59,20 +61,49 @@ SELECT g.group_id, {stored} + a.n FROM matching g JOIN additions a USING (group_
  ORDER BY n DESC, group_id DESC LIMIT %(limit)s
 """
 
+# For each order by count: a query for the amounts to add up for one source.
+_SOURCE_LETTERS = "SELECT fingerprint, version, n FROM deadletters_group_totals WHERE source_table = %(source)s"
+_SOURCE_AMOUNTS = {
+    "open": f"{_SOURCE_LETTERS} AND recovery_status = {RecoveryStatus.PENDING}",
+    "total": _SOURCE_LETTERS,
+    "rate": """SELECT fingerprint, version, occurrence_count AS n FROM deadletters_group_hours
+                WHERE hour >= %(since)s AND source_table = %(source)s
+               UNION ALL
+               SELECT fingerprint, version, occurrence_count FROM deadletters_group_deltas
+                WHERE minute >= %(since)s AND source_table = %(source)s""",
+}
+_SUM_BY_GROUP = """
+LEFT JOIN (SELECT f.group_id, sum(a.n)::bigint AS n
+             FROM ({amounts}) a JOIN deadletters_group_fingerprints f USING (fingerprint, version)
+            GROUP BY 1) amounts USING (group_id)
+"""
+_RANK_IN_SOURCE = f"""
+SELECT * FROM (SELECT group_id, {{rank}} AS rank, count(*) OVER () FROM ({SOURCE_GROUPS}) s {{join}}) ranked
+ WHERE %(after_id)s::uuid IS NULL OR (rank, group_id) < (%(after_rank)s, %(after_id)s)
+ ORDER BY rank DESC, group_id DESC LIMIT %(limit)s
+"""  # noqa: S608 - built from constants
+
 
 def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | None = None) -> CursorPage[GroupRow]:
     """Return one page of matching groups. `previous_visit` is the time of the user's previous visit."""
     groups = _filter_groups(filters, now)
     truncated = False
-    if not filters.is_empty or filters.sort not in _INDEXED_SORTS:
+    source = filters.source_table
+    has_group_terms = not replace(filters, source="").is_empty
+    if has_group_terms or (filters.sort not in _INDEXED_SORTS and not source):
         truncated = FailureGroup.objects.all()[SCAN_LIMIT:].exists()
     if truncated:
         timestamps = FailureGroup.objects.order_by("-last_seen_at").values("last_seen_at")
         groups = groups.filter(last_seen_at__gte=timestamps[SCAN_LIMIT - 1 : SCAN_LIMIT])
-    total = groups[: COUNT_CAP + 1].count()
+    total = 0 if source else groups[: COUNT_CAP + 1].count()
 
     cursors: Sequence[Cursor | CountCursor]
-    if column := _TIME_SORTS.get(filters.sort):
+    if source:
+        group_ids = list(groups.values_list("pk", flat=True)) if has_group_terms else None
+        cursors, total = rank_in_source(
+            source, filters.sort, filters.size + 1, now=now, group_ids=group_ids, after=filters.after
+        )
+    elif column := _TIME_SORTS.get(filters.sort):
         if isinstance(filters.after, Cursor):
             groups = groups.filter(**{f"{column}__lte": filters.after.at})
             groups = groups.exclude(**{column: filters.after.at}, pk__gte=filters.after.id)
@@ -90,10 +121,13 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
     visible = cursors[: filters.size]
     return CursorPage(
         rows=build_rows(
-            lookup.get_groups_with_notes([cursor.id for cursor in visible]), now=now, previous_visit=previous_visit
+            lookup.get_groups_with_notes([cursor.id for cursor in visible]),
+            now=now,
+            previous_visit=previous_visit,
+            source=source,
         ),
         next=visible[-1] if len(cursors) > filters.size else None,
-        total=total,
+        total=min(total, COUNT_CAP + 1),
         is_capped=total > COUNT_CAP,
         truncated=truncated,
         scan_limit=SCAN_LIMIT,
@@ -115,13 +149,46 @@ def rank_by_count(
     stored, additions = _COUNT_SORTS[sort]
     params: dict[str, Any] = {
         "group_ids": group_ids,
-        "since": now.replace(minute=0, second=0, microsecond=0) - timedelta(hours=1),
+        "since": _get_rate_start(now),
         "after_count": after.count if after else None,
         "after_id": after.id if after else None,
         "limit": limit,
     }
     rows = fetch_all(_RANK_BY_COUNT.format(stored=stored, additions=additions), params)
     return [CountCursor(count=count, id=group_id) for group_id, count in rows]
+
+
+def rank_in_source(
+    source: str,
+    sort: str,
+    limit: int,
+    *,
+    now: datetime,
+    group_ids: list[UUID] | None = None,
+    after: Cursor | CountCursor | None = None,
+) -> tuple[Sequence[Any], int]:
+    """Rank the groups of one source by its own letters, in any of `GROUP_SORTS`. See `rank_by_count`.
+
+    Returns:
+        The cursors of the highest-ranking groups, and the number of groups on all pages.
+    """
+    column = _TIME_SORTS.get(sort)
+    join = "" if column else _SUM_BY_GROUP.format(amounts=_SOURCE_AMOUNTS[sort])
+    params: dict[str, Any] = {
+        "source": source,
+        "group_ids": group_ids,
+        "since": _get_rate_start(now),
+        "after_rank": after.at if isinstance(after, Cursor) else after and after.count,
+        "after_id": after and after.id,
+        "limit": limit,
+    }
+    rows = fetch_all(_RANK_IN_SOURCE.format(rank=column or "coalesce(n, 0)", join=join), params)
+    cursors = [Cursor(at=rank, id=pk) if column else CountCursor(count=rank, id=pk) for pk, rank, _total in rows]
+    return cursors, rows[0][-1] if rows else 0
+
+
+def _get_rate_start(now: datetime) -> datetime:
+    return now.replace(minute=0, second=0, microsecond=0) - timedelta(hours=1)
 
 
 def get_suggestions() -> Mapping[str, Sequence[str]]:

@@ -7,7 +7,7 @@ from uuid import UUID
 from django.db.models import OuterRef, Subquery, UUIDField, Value
 from django.db.models.functions import Coalesce, Left, Now
 
-from deadletters.groups.queries import counts
+from deadletters.groups.queries import counts, sources
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState, Note
 
 FingerprintKey = tuple[str, int]
@@ -62,9 +62,9 @@ def get_fingerprints(group: FailureGroup) -> Sequence[FingerprintKey]:
     return list(keys[:MAX_FINGERPRINTS])
 
 
-def get_sample_letter(group: FailureGroup) -> DeadLetter | None:
-    """Return a partial, read-only copy of the group's sample letter, or None if it has been purged."""
-    letters = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
+def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
+    """Return a partial, read-only copy of a letter that illustrates a group, or None if it has been purged."""
+    letters = DeadLetter.objects.filter(pk__in=[letter_id])
     row = letters.values_list("pk", "message_type", "cause", Left("error_text", MAX_ERROR_LENGTH)).first()
     if row is None:
         return None
@@ -88,7 +88,10 @@ def count_similar_letters(letter: DeadLetter) -> int:
     return max(total - 1, 0)
 
 
-def count_new(since: datetime, cap: int) -> int:
-    """Count the untriaged groups that appeared or regressed after `since`, up to `cap` + 1."""
+def count_new(since: datetime, cap: int, source: str | None = None) -> int:
+    """Count the untriaged groups, or a source's groups, that appeared or regressed after `since`, up to `cap` + 1."""
+    if source:
+        changes = sources.get_changes(source, since, limit=cap + 1)
+        return len({*changes.new, *changes.regressed})
     untriaged = FailureGroup.objects.filter(state__in=[GroupState.NEW, GroupState.REGRESSED])
     return untriaged.filter(state_at__gt=since, state_at__lte=Now())[: cap + 1].count()

@@ -11,6 +11,7 @@ from django.db.models import Count
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
 from deadletters.letters.queries.rows import LIST_FIELDS
 from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.models.letters import EARLIEST_TIME
 
 SAMPLE_SIZE = 200
 MAX_SUBJECTS_PER_LETTER = 20
@@ -24,6 +25,7 @@ SELECT l.*
  CROSS JOIN LATERAL (
        SELECT {", ".join(LIST_FIELDS)}, stream_id, generation FROM wh_dead_letters
         WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
+          AND (%(source)s::text IS NULL OR source_table = %(source)s AND dead_lettered_at >= '{EARLIEST_TIME}')
         ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(limit)s) l
  ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(limit)s
 """  # noqa: S608 - the column names are constants
@@ -55,9 +57,9 @@ class RecentLetters:
         return self.sample_size >= SAMPLE_SIZE
 
 
-def get_recent_letters(group_id: UUID) -> RecentLetters:
-    """Load and summarize the newest letters of a group."""
-    params = {"group_id": group_id, "max_fingerprints": MAX_FINGERPRINTS, "limit": SAMPLE_SIZE}
+def get_recent_letters(group_id: UUID, source: str | None = None) -> RecentLetters:
+    """Load and summarize the newest letters of a group, from one source or from all."""
+    params = {"group_id": group_id, "max_fingerprints": MAX_FINGERPRINTS, "limit": SAMPLE_SIZE, "source": source}
     letters = list(DeadLetter.objects.raw(_NEWEST_LETTERS, params))
     destinations = Counter(filter(None, (letter.perspective_name or letter.destination for letter in letters)))
     subjects = (

@@ -8,8 +8,8 @@ from django.utils import timezone
 from django.utils.translation import gettext_noop
 
 from deadletters.core.charts import DAY, HOUR, MINUTE, Axis, BarChart, Bucket, Mark, build_bar_chart
-from deadletters.groups.queries import counts
-from deadletters.models import FailureGroup, Generation
+from deadletters.groups.queries import counts, sources
+from deadletters.models import FailureGroup
 from queues.conf import UNVERSIONED
 
 HEIGHT = 150
@@ -53,22 +53,22 @@ def choose_span(spans: Sequence[Span], name: str, last_seen_at: datetime, *, now
     return (named or covering or spans[-1:])[0]
 
 
-def get_group_trend(group: FailureGroup, span: Span, *, now: datetime) -> BarChart:
+def get_group_trend(group: FailureGroup, span: Span, *, now: datetime, source: str | None = None) -> BarChart:
     """Return the chart of one group, for one of `GROUP_SPANS`."""
     axis = span.axis(now)
-    return _build_chart(counts.get_hourly_counts([group.pk], axis.start)[group.pk], axis)
+    return _build_chart(counts.get_hourly_counts([group.pk], axis.start, source)[group.pk], axis, source)
 
 
-def get_overall_trend(span: Span, *, now: datetime) -> BarChart:
+def get_overall_trend(span: Span, *, now: datetime, source: str | None = None) -> BarChart:
     """Return the chart of all groups combined."""
     axis = span.axis(now)
     get_totals = counts.get_minute_totals if span.step == MINUTE else counts.get_hourly_totals
-    return _build_chart(get_totals(axis.start), axis)
+    return _build_chart(get_totals(axis.start, source), axis, source)
 
 
-def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis) -> BarChart:
+def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, source: str | None) -> BarChart:
     buckets = [Bucket(at=at, counts={generation or "–": failures}) for at, generation, failures in failure_counts]
-    named_builds = Generation.objects.exclude(build=UNVERSIONED)
+    named_builds = sources.get_builds(source).exclude(build=UNVERSIONED)
     deploys = named_builds.filter(first_seen_at__gte=axis.start).order_by("-first_seen_at")[:MAX_MARKS]
     marks = [Mark(at=deploy.first_seen_at, label=deploy.build) for deploy in deploys]
     return build_bar_chart(buckets, axis, height=HEIGHT, marks=marks)

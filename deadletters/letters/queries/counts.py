@@ -94,13 +94,6 @@ def read_counters(filters: LetterFilter) -> LetterCount | None:
     return sum_statuses(by_status)
 
 
-def has_source(source_table: str) -> bool:
-    """Return True if there has ever been a letter from this source."""
-    rolled_up = SourceCount.objects.filter(source_table=source_table).values("source_table")
-    pending = GroupDelta.objects.filter(source_table=source_table).values("source_table")
-    return rolled_up.union(pending, all=True).exists()
-
-
 def count_rows(rows: Iterable[LetterRow]) -> LetterCount:
     """Count rows that are already loaded."""
     return sum_statuses(Counter(row.letter.recovery_status for row in rows))

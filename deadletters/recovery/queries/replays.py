@@ -8,6 +8,7 @@ from django.db.models import Count, QuerySet
 from django.db.models.expressions import RawSQL
 
 from deadletters.core.db import fetch_all
+from deadletters.groups.queries.sources import get_builds
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryRun, RunKind
 
 
@@ -46,9 +47,9 @@ class ReplaySummary:
         return sum(self.totals.values())
 
 
-def summarize_recent_builds(limit: int = 10) -> Sequence[ReplaySummary]:
-    """Summarise the latest builds, newest first. Services that share a build name share its counts."""
-    generations = Generation.objects.order_by("-first_seen_at", "-id")[:limit]
+def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Sequence[ReplaySummary]:
+    """Summarise the latest builds, or a source's, newest first. Services that share a build name share its counts."""
+    generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation__in=builds).order_by()
     run_counts = dict(runs.values_list("generation").annotate(count=Count("*")))

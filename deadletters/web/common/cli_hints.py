@@ -77,9 +77,9 @@ def for_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:
     return commands
 
 
-def for_group(request: HttpRequest, group: FailureGroup) -> Sequence[str]:
-    """Return the commands for a group and its letters."""
-    commands = list(for_list(request, LetterFilter(group=str(group.group_id))))
+def for_group(request: HttpRequest, group: FailureGroup, source: str = "") -> Sequence[str]:
+    """Return the commands for a group, and for its letters from one source or from all."""
+    commands = list(for_list(request, LetterFilter(group=str(group.group_id), source=source)))
     if request.user.has_perm(permissions.TRIAGE):
         commands.append(build_command("triage", group=group.group_id, owner=PLACEHOLDER, comment=PLACEHOLDER))
         commands.append(build_command("note", group=group.group_id, text=PLACEHOLDER))

@@ -15,7 +15,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
-from deadletters.filters import LetterFilter
+from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
@@ -28,6 +28,7 @@ from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.common.params import allow_params, one_of
+from deadletters.web.common.sources import add_source, check_source_param, get_source_filter
 from deadletters.web.groups.forms import ACTION_FORMS, GroupActionForm
 
 MAX_LETTERS = 10
@@ -36,13 +37,13 @@ MAX_RUNS = 5
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(trend=one_of(span.name for span in trends.GROUP_SPANS))
+@allow_params(trend=one_of(span.name for span in trends.GROUP_SPANS), source=check_source_param)
 def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Show a group, or only its header when htmx polls. The ID of a merged group redirects to the combined group."""
     group = _get_group_or_404(group_id)
     if wants_fragment(request):
         return render(request, "deadletters/groups/_header.html", _get_header_context(request, group))
-    return _render_page(request, group) if group.pk == group_id else redirect(group)
+    return _render_page(request, group) if group.pk == group_id else _redirect(request, group)
 
 
 @require_permission(permissions.VIEW)
@@ -58,6 +59,7 @@ def by_fingerprint(_request: HttpRequest, fingerprint: str) -> HttpResponse:
 
 @require_permission(permissions.TRIAGE)
 @require_POST
+@allow_params(source=check_source_param)
 def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Apply one of `ACTION_FORMS`. On invalid input (422) or a conflict (409), show the page with the form open."""
     group = _get_group_or_404(group_id)
@@ -84,12 +86,13 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
                     messages.warning(request, warning)
             else:
                 messages.info(request, _("Nothing was changed."))
-            return redirect(group)
+            return _redirect(request, group)
     return _render_page(request, group, form, status=form.status_code)
 
 
 @require_permission(permissions.TRIAGE)
 @require_POST
+@allow_params(source=check_source_param)
 def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     """Add a note to a group. Invalid text is shown again with its error (422)."""
     group = _get_group_or_404(group_id)
@@ -108,7 +111,11 @@ def add_note(request: HttpRequest, group_id: UUID) -> HttpResponse:
     if errors:
         return _render_page(request, group, status=status, **errors)
     messages.success(request, _("Note added."))
-    return redirect(group)
+    return _redirect(request, group)
+
+
+def _redirect(request: HttpRequest, group: FailureGroup) -> HttpResponse:
+    return redirect(add_source(group.get_absolute_url(), get_source_filter(request)))
 
 
 def _get_group_or_404(group_id: UUID) -> FailureGroup:
@@ -122,7 +129,8 @@ def _get_header_context(
     request: HttpRequest, group: FailureGroup, rejected_form: GroupActionForm | None = None
 ) -> dict[str, Any]:
     now = timezone.now()
-    (row,) = group_rows.build_rows([group], now=now)
+    source_filter = get_source_filter(request)
+    (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
     forms: dict[str, GroupActionForm] = {}
     if request.user.has_perm(permissions.TRIAGE):
         names = (
@@ -135,16 +143,24 @@ def _get_header_context(
         )
         forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
         if "resolve" in forms:
-            forms["resolve"].initial["open_count"] = row.open
+            forms["resolve"].initial["open_count"] = row.open_in_all_sources
         if rejected_form:
             forms[rejected_form.name] = rejected_form
-    return {"group": group, "row": row, "forms": forms, "filters": LetterFilter(group=str(group.pk)), "now": now}
+    return {
+        "group": group,
+        "row": row,
+        "forms": forms,
+        "filters": LetterFilter(group=str(group.pk), source=source_filter.source),
+        "source": source_filter.source,
+        "action": add_source(reverse("deadletters:group_triage", args=[group.pk]), source_filter),
+        "now": now,
+    }
 
 
 def _get_notes_context(request: HttpRequest, group: FailureGroup) -> dict[str, Any]:
     return {
         "notes": lookup.get_notes(group),
-        "note_url": reverse("deadletters:group_add_note", args=[group.pk]),
+        "note_url": add_source(reverse("deadletters:group_add_note", args=[group.pk]), get_source_filter(request)),
         "note_key": group.pk,
         "can_triage": request.user.has_perm(permissions.TRIAGE),
         "max_note": services.MAX_NOTE,
@@ -161,8 +177,12 @@ def _render_page(
     **extra_context: Any,
 ) -> HttpResponse:
     now = timezone.now()
-    span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), group.last_seen_at, now=now)
-    newest = recent.get_recent_letters(group.pk)
+    header = _get_header_context(request, group, rejected_form)
+    source, last_seen_at = header["filters"].source_table, header["row"].last_seen_at
+    span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), last_seen_at or now, now=now)
+    newest = recent.get_recent_letters(group.pk, source)
+    whole_group = recent.get_recent_letters(group.pk) if source else newest  # A run is not counted by source.
+    sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
     runs = list_group_runs(group.pk)
     recoveries = [
         recovery_history.PastRecovery(
@@ -170,21 +190,22 @@ def _render_page(
         )
         for row in runs
     ]
-    recoveries += recovery_history.get_single_recoveries(newest.letters)
+    recoveries += recovery_history.get_single_recoveries(whole_group.letters)
     context = {
-        **_get_header_context(request, group, rejected_form),
+        **header,
         **_get_notes_context(request, group),
-        "sample_letter": lookup.get_sample_letter(group),
+        "sample_letter": lookup.get_sample_letter(sample_id),
         "fingerprints": lookup.get_fingerprints(group),
         "spans": trends.GROUP_SPANS,
         "span": span,
-        "chart": trends.get_group_trend(group, span, now=now),
+        "chart": trends.get_group_trend(group, span, now=now, source=source),
         "newest": newest,
         "letter_rows": with_subjects(newest.letters[:MAX_LETTERS]),
         "runs": runs[:MAX_RUNS],
         "recovery_summaries": recovery_history.summarize_recoveries(recoveries),
         "timeline": timeline.for_group(group.pk),
-        "commands": cli_hints.for_group(request, group),
+        "audit_query": AuditFilter(group=str(group.pk)).query(),
+        "commands": cli_hints.for_group(request, group, header["source"]),
         **extra_context,
     }
     return render(request, "deadletters/groups/detail.html", context, status=status)

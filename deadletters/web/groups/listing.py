@@ -24,11 +24,13 @@ from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.filters import FACET_SORTS, GROUP_SORTS, GROUP_STATES, GROUPED_BY, SIZES, GroupFilter
 from deadletters.groups import merging, services
 from deadletters.groups.queries import facets, group_rows, listing, lookup
+from deadletters.letters.queries.sources import check_source, list_sources
 from deadletters.models import FailureGroup
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
 from deadletters.web.common.http import get_referring_page, wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
+from deadletters.web.common.sources import check_source_param, get_source_filter
 from deadletters.web.groups.forms import BulkTriageForm, MergeForm, SeenGroup
 
 NEW_GROUPS_CAP = 100
@@ -44,13 +46,15 @@ def group_list(request: HttpRequest) -> HttpResponse:
     template = "deadletters/groups/_results.html" if is_fragment else "deadletters/groups/list.html"
     now = timezone.now()
     context: dict[str, Any] = {"now": now, "states": GROUP_STATES, "groupings": GROUPED_BY, "sorts": GROUP_SORTS}
+    context |= {"is_fragment": is_fragment, "sources": () if is_fragment else list_sources()}
     try:
         filters = GroupFilter.parse(request.GET)
+        check_source(filters.source)
     except ValidationError as error:
-        context |= {"filters": GroupFilter(), "values": request.GET.dict(), "error": error_message(error)}
+        context |= {"filters": GroupFilter(), "values": request.GET.dict(), "source": "", "error": error_message(error)}
         return render(request, template, context, status=HTTPStatus.BAD_REQUEST)
 
-    context |= {"filters": filters, "values": vars(filters)}
+    context |= {"filters": filters, "values": vars(filters), "source": filters.source}
     if not filters.is_by_error:
         context["page"] = facets.get_facet_page(filters)
         context["sorts"] = {name: GROUP_SORTS[name] for name in FACET_SORTS}
@@ -71,16 +75,19 @@ def _check_ids(value: str) -> str:
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params(ids=_check_ids, since=check_timestamp)
+@allow_params(ids=_check_ids, since=check_timestamp, source=check_source_param)
 def refresh_rows(request: HttpRequest) -> HttpResponse:
     """Return the current rows of a page in their old order, and the number of groups that appeared after `since`."""
     if not wants_fragment(request):
         return redirect("deadletters:group_list")
     now, since = timezone.now(), request.GET.get("since")
     groups = lookup.get_groups_with_notes([UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))])
+    filters, previous_visit = get_source_filter(request), visits.get_previous_visit(request.session)
+    source = filters.source_table
     context = {
-        "rows": group_rows.build_rows(groups, now=now, previous_visit=visits.get_previous_visit(request.session)),
-        "new_count": lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP) if since else 0,
+        "source": filters.source,
+        "rows": group_rows.build_rows(groups, now=now, previous_visit=previous_visit, source=source),
+        "new_count": lookup.count_new(datetime.fromisoformat(since), NEW_GROUPS_CAP, source) if since else 0,
         "cap": NEW_GROUPS_CAP,
         "now": now,
     }
@@ -166,7 +173,7 @@ def _reject_stale(request: HttpRequest, group_ids: list[UUID], back_url: str) ->
     current_ids = {group.pk for group in lookup.get_groups_by_id(group_ids).values()}  # Follows merges.
     rows = group_rows.build_rows(lookup.get_groups_with_notes(sorted(current_ids)), now=now)
     message = _("These groups changed after you loaded the page. Review them and try again.")
-    return _reject(request, message, HTTPStatus.CONFLICT, back_url=back_url, rows=rows, now=now)
+    return _reject(request, message, HTTPStatus.CONFLICT, back_url=back_url, rows=rows, now=now, source="")
 
 
 def _reject(request: HttpRequest, message: str, status: int, **context: Any) -> HttpResponse:

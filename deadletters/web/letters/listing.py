@@ -6,17 +6,16 @@ from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
 from django.utils import timezone
-from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.sections import load_section
-from deadletters.filters import MAX_SEARCH, SIZES, SOURCES, LetterFilter, format_search, parse_search
-from deadletters.filters.letters import OTHER_SOURCES
+from deadletters.filters import MAX_SEARCH, SIZES, LetterFilter, format_search, parse_search
 from deadletters.filters.search import SEARCH_FIELDS
 from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.letters.queries import counts, listing, payload_search
+from deadletters.letters.queries.sources import check_source
 from deadletters.models import DeadLetter
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
@@ -81,14 +80,9 @@ def exact_count(request: HttpRequest) -> HttpResponse:
 
 
 def parse_filters(params: QueryDict) -> LetterFilter:
-    """Parse the list's query string. Raises ValidationError, also for a source from which no letter has ever come."""
+    """Parse the list's query string. Raises ValidationError, also for an unknown source."""
     filters = LetterFilter.parse(params)
-    built_in = (*SOURCES, OTHER_SOURCES)
-    if filters.source and filters.source not in built_in and not counts.has_source(filters.source):
-        message = _("Unknown source “%(source)s”. Try one of %(sources)s.")
-        raise ValidationError(
-            message, code="invalid", params={"source": filters.source, "sources": ", ".join(built_in)}
-        )
+    check_source(filters.source)
     return filters
 
 

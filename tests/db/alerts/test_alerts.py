@@ -9,6 +9,7 @@ from django.contrib import messages
 from django.core import checks
 from django.core.management import call_command
 from django.db.models import F
+from django.urls import reverse
 from django.utils import timezone
 
 from deadletters import tasks
@@ -29,6 +30,7 @@ from deadletters.models import (
     OperatorAction,
     RemoteSource,
     RunState,
+    SourceWorker,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.recovery import builds
@@ -380,3 +382,109 @@ def test_system_check_reports_an_invalid_channel_without_its_url(settings, caplo
 
     assert "chat" in error.msg
     assert "hunter" not in f"{error} {caplog.text}"
+
+
+def fail_in(source, count=1, error="shop.Timeout: slow", age=timedelta(0), roll_up=True):
+    for _ in range(count):
+        create_letter(source_table=source, error=error, dead_lettered_at=timezone.now() - age)
+    if roll_up:
+        rollup.roll_up()
+
+
+def check_sources(webhooks):
+    """Check the rules, and return the sources that the new notifications name in their titles."""
+    webhooks.clear()
+    check()
+    return sorted(webhook["title"].split()[0].strip("[]") for webhook in webhooks)
+
+
+def create_source_rules(kind, **fields):
+    for source in ("billing", "shipping", "mail"):
+        create_rule(kind, source=source, **fields)
+
+
+def test_group_is_new_to_each_source_when_that_source_first_fails_in_it(webhooks):
+    create_source_rules(AlertKind.NEW_GROUP)
+    fail_in("shipping")
+    assert check_sources(webhooks) == ["shipping"]
+    FailureGroup.objects.update(state="ongoing")
+
+    fail_in("shipping")
+    fail_in("billing", age=timedelta(days=2))  # Reported late.
+
+    assert check_sources(webhooks) == ["billing"]
+    assert f"{BASE_URL}{FailureGroup.objects.get().get_absolute_url()}?source=billing" in webhooks[0]["message"]
+
+
+def test_regression_is_reported_to_each_source_that_fails_again(webhooks):
+    create_source_rules(AlertKind.REGRESSION)
+    for source in ("billing", "shipping", "mail"):
+        fail_in(source, age=timedelta(minutes=9))
+    FailureGroup.objects.update(state="resolved", state_at=timezone.now() - timedelta(minutes=8))
+
+    fail_in("billing", age=timedelta(minutes=7), roll_up=False)
+    fail_in("shipping", age=timedelta(minutes=6))
+    assert check_sources(webhooks) == ["billing", "shipping"]
+
+    fail_in("billing", age=timedelta(minutes=5))
+    fail_in("mail", age=timedelta(minutes=5))
+    assert check_sources(webhooks) == ["mail"]
+
+    FailureGroup.objects.update(state="resolved", state_at=timezone.now() - timedelta(minutes=4))
+    fail_in("shipping")
+    assert check_sources(webhooks) == ["shipping"]
+
+
+@pytest.mark.parametrize("kind", [AlertKind.SPIKE, AlertKind.OLD_LETTER])
+def test_only_the_letters_of_the_rules_source_count(webhooks, kind):
+    create_source_rules(kind, threshold=3, minutes=10)
+    fail_in("shipping", 3)
+    fail_in("shipping", age=timedelta(minutes=20))
+    fail_in("billing", 2)
+
+    assert check_sources(webhooks) == ["shipping"]
+
+
+def test_rule_without_a_source_names_the_sources_of_the_group(webhooks):
+    create_rule(AlertKind.NEW_GROUP)
+    fail_in("billing")
+    fail_in("shipping")
+    check()
+
+    assert ["billing, shipping" in webhook["message"] for webhook in webhooks] == [True]
+
+
+def test_stopped_run_is_reported_to_the_sources_of_its_letters(webhooks):
+    create_source_rules(AlertKind.RUN_STOPPED)
+    create_run(state=RunState.STOPPED, finished_at=timezone.now(), sources=["billing", "mail"])
+
+    assert check_sources(webhooks) == ["billing", "mail"]
+
+
+@pytest.mark.parametrize("kind", [AlertKind.WORKER_SILENT, AlertKind.CONNECTOR_SILENT])
+def test_silence_is_reported_only_to_its_source(webhooks, kind):
+    create_source_rules(kind)
+    for source, minutes in [("billing", 60), ("shipping", 0)]:
+        RemoteSource.objects.create(name=source)
+        seen_at = timezone.now() - timedelta(minutes=minutes)
+        SourceWorker.objects.create(source=source, worker_id=uuid4(), last_seen_at=seen_at, destinations=["celery"])
+
+    assert check_sources(webhooks) == ["billing"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "source", "is_saved"),
+    [
+        (AlertKind.NEW_GROUP, "billing", True),
+        (AlertKind.WORKER_SILENT, "wh_inbox", True),
+        (AlertKind.CONNECTOR_SILENT, "wh_inbox", False),
+        (AlertKind.NEW_GROUP, "biling", False),
+    ],
+)
+def test_admin_accepts_only_a_source_that_the_condition_can_match(admin_client, kind, source, is_saved):
+    RemoteSource.objects.create(name="billing")
+    data = {"name": "Team", "kind": kind, "channel": "hook", "source": source, "minutes": 5}
+
+    admin_client.post(reverse("admin:deadletters_alertrule_add"), data)
+
+    assert AlertRule.objects.filter(source=source).exists() == is_saved

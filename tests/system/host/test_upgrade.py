@@ -22,6 +22,8 @@ CONTENTS = (
     "SELECT id, action FROM deadletters_operator_actions",
     "SELECT * FROM deadletters_group_totals",
     "SELECT * FROM queues_source_counters()",
+    "SELECT fingerprint, sum(occurrence_count) FROM deadletters_group_hours WHERE occurrence_count <> 0 GROUP BY 1",
+    "SELECT hour, generation, sum(occurrence_count) FROM deadletters_hourly_totals GROUP BY 1, 2",
 )
 
 
@@ -57,6 +59,9 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
     assert all(before)
     assert read_contents(old_host) == before
     assert "queues.W010" not in old_host.manage("check", "--database", "default").stderr
+    sources = set(old_host.query("SELECT error_fingerprint, source_table FROM wh_dead_letters"))
+    assert set(old_host.query("SELECT fingerprint, source_table FROM deadletters_fingerprint_sources")) == sources
+    assert set(old_host.query("SELECT fingerprint, source_table FROM deadletters_group_hours")) == sources
 
     old_host.query("CREATE TABLE handled (name text)")
     old_host.append(

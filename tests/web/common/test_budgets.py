@@ -58,6 +58,14 @@ def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
     assert {url: cost for url, cost in costs.items() if cost[0] > MAX_QUERIES} == {}
 
 
+def test_pages_of_one_source_are_within_budget(seeded_client):
+    urls = [get_url("overview"), get_url("group_list"), FailureGroup.objects.latest("letters").get_absolute_url()]
+
+    costs = {url: measure(seeded_client, f"{url}?source=inbox") for url in urls}
+
+    assert {url: cost for url, cost in costs.items() if cost[0] > MAX_QUERIES} == {}
+
+
 def test_filtered_lists_are_within_budget(seeded_client):
     group, *others = FailureGroup.objects.order_by("-letters")[:5]
     GroupFingerprint.objects.filter(group__in=others).update(group=group)

@@ -71,7 +71,7 @@ def test_counts_include_letters_that_are_not_rolled_up(page):
     rollup.roll_up()
     create_order_letter(status=RecoveryStatus.PERMANENTLY_FAILED)
 
-    links = select(open_subject(page), ".subject-counts a")
+    links = select(open_subject(page), "header .subject-counts a")
 
     assert [get_text(link) for link in links] == ["Open 2", "Held 1", "Recovered 1", "Given up 1"]
     assert len(page.get(links[1]["href"]).context["page"].rows) == 1
