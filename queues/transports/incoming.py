@@ -8,7 +8,7 @@ from typing import Any
 from uuid import UUID, uuid5
 
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
-from deadletters.common.text import excerpt, safe_str
+from deadletters.common.text import excerpt, is_storable_text, safe_str
 from queues.core.exceptions import InvalidMessage
 from queues.core.messages import (
     MAX_HEADER_LENGTH,
@@ -17,7 +17,6 @@ from queues.core.messages import (
     STREAM_NAMESPACE,
     NewMessage,
     as_uuid,
-    is_storable_text,
     parse_line,
     validate,
 )

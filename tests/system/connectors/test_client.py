@@ -1,0 +1,325 @@
+"""The HTTP client and a real dashboard, with a proxy that misbehaves. `tests/system/celery` runs real workers."""
+
+import json
+import ssl
+import threading
+from contextlib import closing
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from uuid import uuid4
+
+import pytest
+import trustme
+from celery import Celery, current_app
+from kombu import Queue
+
+from deadletters.client import connect
+from deadletters.client.capture import Capture, Options
+from deadletters.client.remote import API, RemoteDashboard
+from deadletters.client.reporter import DashboardBusy, Reporter
+from deadletters.common.failures.failure import Failure
+from deadletters.connectors.remote.tokens import issue_token
+from deadletters.letters import services
+from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
+from queues.core.outcomes import FailureReason
+from tests.support.workers import eventually
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+HANG_UP = "hang up"
+
+
+class Proxy(ThreadingHTTPServer):
+    """Forwards requests. `before(path, body)` or `after(path, body)` can return a response to send instead."""
+
+    def __init__(self, upstream):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.upstream, self.url = upstream, f"http://127.0.0.1:{self.server_port}"
+        self.before = self.after = lambda path, body: None
+        self.paths = []
+
+    def handle_error(self, request, client_address):
+        pass
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        body, name = self.rfile.read(int(self.headers["Content-Length"])), self.path.split("/")[-2]
+        self.server.paths.append(name)
+        if not (answer := self.server.before(name, body)):
+            with closing(HTTPConnection(self.server.upstream)) as connection:
+                connection.request("POST", self.path, body, dict(self.headers))
+                response = connection.getresponse()
+                content = response.read()
+            answer = self.server.after(name, content) or (response.status, content)
+        if answer != HANG_UP:
+            self.send_response(answer[0])
+            self.send_header("Location", "/elsewhere/")
+            self.end_headers()
+            self.wfile.write(answer[1])
+
+    def log_message(self, *_):
+        pass
+
+
+class Service:
+    """The client of one worker, whose steps the test takes one at a time."""
+
+    def __init__(self, directory, url, token, queue, app=current_app, ca_file=None, **options):
+        self.queue, self.capture = queue, Capture(directory, "1.0", Options(**options))
+        self.dashboard = RemoteDashboard(API(url, token, ca_file), self.capture, app)
+        self.reporter = Reporter(self.capture, self.dashboard, app, "celery@test", lambda: [queue])
+
+    def fail(self, argument="x"):
+        task_id = current_app.send_task("charge", [argument], queue=self.queue.name).id
+        (message,) = self.consume()
+        self.capture.add_failure(
+            message,
+            Failure(message="ValueError: no"),
+            reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
+            task_name="charge",
+            task_id=task_id,
+            app=current_app,
+            queues=[self.queue],
+        )
+        return task_id
+
+    def consume(self):
+        return list(iter(lambda: self.queue.get(no_ack=True), None))
+
+    def step(self):
+        """Do everything that a worker does periodically. Return the error, if there was one."""
+        self.reporter.next_heartbeat = self.reporter.next_recovery = 0
+        try:
+            self.reporter.communicate(is_last_pass=False)
+        except Exception as error:
+            return self.reporter.handle_error(error)
+        return None
+
+
+@pytest.fixture
+def proxy(live_server):
+    with Proxy(live_server.url.removeprefix("http://")) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=[0.01], daemon=True).start()
+        yield proxy
+        proxy.shutdown()
+
+
+@pytest.fixture
+def start(proxy, tmp_path):
+    """Return a function that starts a worker of the source "billing". They share a queue and a spool."""
+    token, started = issue_token(RemoteSource.objects.create(name="billing")), []
+    with current_app.connection_for_write() as connection:
+        queue = Queue(f"billing-{uuid4().hex[:8]}", channel=connection.default_channel)
+
+        def start_service(**changes):
+            started.append(Service(tmp_path / "spool", **{"url": proxy.url, "token": token, "queue": queue, **changes}))
+            return started[-1]
+
+        yield start_service
+        for publisher in filter(None, (service.dashboard.publisher for service in started)):
+            publisher.close()
+
+
+def list_identities():
+    return sorted(DeadLetter.objects.values_list("origin__identity", flat=True))
+
+
+def list_log_lines(caplog):
+    return [record.getMessage() for record in caplog.records if record.name == "deadletters.client"]
+
+
+def recover(service, user):
+    task_id = service.fail()
+    service.step()
+    assert services.recover(dead_letter_id=DeadLetter.objects.get(source_id=task_id).pk, user=user).is_sent
+
+
+@pytest.mark.parametrize(
+    ("changes", "advice"),
+    [
+        ({"token": f"dls_billing_{'0' * 48}"}, "DEADLETTERS_TOKEN"),
+        ({"token": "line\nbreak"}, "DEADLETTERS_TOKEN"),
+        ({"token": ""}, "DEADLETTERS_TOKEN"),
+        ({"url": "letters.example"}, "DEADLETTERS_URL"),
+        ({"url": "file:///etc/passwd"}, "DEADLETTERS_URL"),
+        ({"url": "http://127.0.0.1:1"}, "DEADLETTERS_URL"),
+        ({"url": "http://127.0.0.1:port"}, "DEADLETTERS_URL"),
+        ({"url": "https://127.0.0.1:1", "ca_file": __file__}, "DEADLETTERS_CA_FILE"),
+    ],
+)
+def test_a_wrong_setting_gives_one_log_line_and_loses_nothing(start, caplog, changes, advice):
+    service = start(**changes)
+    task_id = service.fail()
+
+    assert all(service.step() for _ in range(3))
+
+    (line,) = list_log_lines(caplog)
+    assert (advice in line, "dls_" in line) == (True, False)
+    start().step()
+    assert list_identities() == [task_id]
+
+
+@pytest.mark.parametrize("answer", [(200, b"<html>"), (200, b"{}"), (302, b""), (404, b""), (502, b""), HANG_UP])
+def test_only_the_dashboards_own_confirmation_removes_a_record(start, proxy, caplog, answer):
+    service = start()
+    task_ids = sorted(service.fail() for _ in range(2))
+    proxy.before = lambda path, body: answer if "records" in proxy.paths else None
+
+    assert service.step()
+    assert service.step()
+    assert (len(list_log_lines(caplog)), set(proxy.paths)) == (1, {"heartbeats", "records"})
+
+    proxy.before = lambda path, body: None
+    assert not service.step()
+    assert (list_identities(), service.capture.spool.has_records()) == (task_ids, False)
+
+
+def test_certificates_are_verified(start, proxy, tmp_path, caplog):
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("localhost").configure_cert(context)
+    authority.cert_pem.write_to_path(ca_file := str(tmp_path / "ca.pem"))
+    proxy.socket = context.wrap_socket(proxy.socket, server_side=True)
+    url = f"https://localhost:{proxy.server_port}"
+
+    assert "cannot be verified" in str(start(url=url).step())
+    assert "cannot be verified" in str(start(url=url.replace("localhost", "127.0.0.1"), ca_file=ca_file).step())
+    assert proxy.paths == []
+    assert not start(url=url, ca_file=ca_file).step()
+
+
+@pytest.mark.parametrize("answer", [(413, b""), (500, b""), (503, b""), HANG_UP])
+def test_a_refused_record_is_kept_and_reported_and_does_not_block_the_others(start, proxy, answer):
+    service = start()
+    before, refused, *after = [service.fail(argument) for argument in ("a", "poison", "b", "c")]
+    proxy.before = lambda path, body: answer if b"poison" in body else None
+
+    eventually(lambda: not service.step(), "the other records are sent")
+    service.step()
+
+    worker = SourceWorker.objects.get()
+    assert list_identities() == sorted([before, *after])
+    assert (worker.spooled, worker.refused, any("refused" in warning for warning in worker.warnings)) == (0, 1, True)
+    proxy.before = lambda path, body: None
+    start().step()
+    assert refused in list_identities()
+
+
+def test_a_record_of_a_kind_that_the_dashboard_does_not_know_is_kept(start):
+    service = start()
+    service.capture.spool.add({"kind": "from a newer client"})
+    task_id = service.fail()
+
+    assert not service.step()
+
+    assert (list_identities(), service.capture.spool.refused_count) == ([task_id], 1)
+
+
+def test_a_task_of_several_megabytes_is_reported_and_recovered(start, lea):
+    service = start()
+    service.fail("é" * 2_000_000)
+    service.step()
+    services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=lea)
+
+    service.step()
+
+    assert [message.payload[0] for message in service.consume()] == [["é" * 2_000_000]]
+
+
+def test_a_busy_dashboard_is_not_an_error(start, proxy, caplog):
+    service = start()
+    service.fail()
+    proxy.before = lambda path, body: (429, b"") if path == "records" else None
+
+    assert isinstance(service.step(), DashboardBusy)
+    assert (list_log_lines(caplog), service.capture.spool.has_records()) == ([], True)
+
+
+def test_losses_during_an_outage_are_reported_by_the_next_worker(start):
+    start(max_spool_bytes=10).fail()
+
+    start().step()
+
+    assert SourceWorker.objects.get().dropped == 1
+
+
+@pytest.mark.parametrize("lost", ["records", "claims"])
+def test_lost_responses_neither_lose_nor_repeat_anything(start, proxy, lea, lost):
+    service, answers = start(), [HANG_UP, None] * 10
+    proxy.after = lambda path, body: answers.pop(0) if path == lost and answers else None
+    service.fail()
+    eventually(lambda: not service.step() and DeadLetter.objects.exists(), "the failure is stored")
+    services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=lea)
+
+    for _ in range(4):
+        service.capture.spool.offer_refused_again()
+        service.step()
+
+    letter = DeadLetter.objects.get()
+    assert (len(service.consume()), letter.occurrence_count, bool(letter.redelivered_at)) == (1, 1, True)
+
+
+def test_fields_of_a_newer_dashboard_are_ignored_and_a_foreign_queue_is_refused(start, proxy, lea):
+    service = start()
+    recover(service, lea)
+
+    def change(path, body):
+        response = {**json.loads(body), "new": 1}
+        for recovery in response.get("recoveries", []):
+            recovery |= {"new": 1, "destination": "payroll"}
+        return 200, json.dumps(response).encode()
+
+    proxy.after = change
+    service.step()
+    service.step()
+
+    letter = DeadLetter.objects.get(recovery_status=RecoveryStatus.PENDING)
+    assert 'does not consume the queue "payroll"' in letter.error_text
+    assert service.consume() == []
+
+
+def test_a_recovery_waits_while_the_workers_broker_is_unreachable(start, lea, monkeypatch):
+    service = start()
+    recover(service, lea)
+
+    monkeypatch.setenv("CELERY_BROKER_WRITE_URL", "redis://127.0.0.1:1/0")
+    service.step()
+    service.step()
+    assert any("broker" in warning for warning in SourceWorker.objects.get().warnings)
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERING
+
+    monkeypatch.delenv("CELERY_BROKER_WRITE_URL")
+    eventually(lambda: not service.step() and service.consume(), "the task is published")
+
+
+def test_a_recovery_is_not_published_once_its_lease_may_have_ended(start, proxy, lea):
+    service = start()
+    recover(service, lea)
+    proxy.after = lambda path, body: (200, json.dumps({**json.loads(body), "lease_seconds": 1e-9}).encode())
+
+    service.step()
+
+    assert service.consume() == []
+    assert [record["outcome"] for record in next(service.capture.spool.read_batches())] == ["released"]
+
+
+def test_stopping_sends_the_last_records_and_a_last_heartbeat(start):
+    service = start()
+    service.reporter.start()
+    eventually(SourceWorker.objects.live().exists, "the worker reports")
+
+    task_id = service.fail()
+    service.reporter.stop()
+    service.reporter.join()
+
+    assert (list_identities(), SourceWorker.objects.get().is_stopped) == ([task_id], True)
+
+
+def test_connect_rejects_wrong_arguments_at_once():
+    with Celery(set_as_current=False, fixups=[]) as app:
+        with pytest.raises(TypeError, match="Celery app"):
+            connect(object())
+        with pytest.raises(TypeError, match="exlude"):
+            connect(app, exlude=["a"])
+        with pytest.raises(ValueError, match="exclude"):
+            connect(app, exclude="a")
