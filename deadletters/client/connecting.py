@@ -76,7 +76,7 @@ def _install(controller: Any, values: dict[str, str], options: Options) -> None:
     if not values["URL"] and not values["TOKEN"]:
         signals.worker_ready.connect(_warn_about_missing_settings)  # Logging has not been set up yet.
         return
-    from deadletters.client import remote, worker  # Importing `worker` connects signal receivers.
+    from deadletters.client import api, remote, worker  # Importing `worker` connects signal receivers.
 
     app = controller.app
     key = sha256(ascii([app.main, describe_broker(app)]).encode()).hexdigest()[:16]
@@ -86,8 +86,8 @@ def _install(controller: Any, values: dict[str, str], options: Options) -> None:
     capture = Capture(root / source["source"] if source else root, values["BUILD"], options)
     if source:
         capture.spool.take_over(Spool(root, options.max_spool_bytes))  # Written while the token was malformed.
-    api = remote.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None)
-    worker.install(controller, capture, remote.RemoteDashboard(api, capture, app))
+    dashboard = remote.RemoteDashboard(api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None), capture, app)
+    worker.install(controller, capture, dashboard)
 
 
 def _warn_about_missing_settings(**_: Any) -> None:

@@ -125,10 +125,12 @@ class Reporter(threading.Thread):
         now = time.monotonic()
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
-        if now >= self.next_offer:
+        if not self.spool.refused_count:
+            self.next_offer, self.refused_seconds = now + MIN_REFUSED_SECONDS, MIN_REFUSED_SECONDS
+        elif now >= self.next_offer:
             self.spool.offer_refused_again()
-            self.next_offer = now + self.refused_seconds
             self.refused_seconds = min(2 * self.refused_seconds, MAX_REFUSED_SECONDS)
+            self.next_offer = now + self.refused_seconds
         if self.spool.has_records():
             if not self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2):
                 # The acknowledgements of new recoveries would have to wait behind the rest.

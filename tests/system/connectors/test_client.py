@@ -3,7 +3,8 @@
 import json
 import ssl
 import threading
-from contextlib import closing
+from base64 import b64encode
+from contextlib import closing, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from uuid import uuid4
@@ -14,9 +15,10 @@ from celery import Celery, current_app
 from kombu import Queue
 
 from deadletters.client import connect
+from deadletters.client.api import API
 from deadletters.client.capture import Capture, Options
-from deadletters.client.remote import API, RemoteDashboard
-from deadletters.client.reporter import DashboardBusy, Reporter
+from deadletters.client.remote import RemoteDashboard
+from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.letters import services
@@ -36,13 +38,30 @@ class Proxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.upstream, self.url = upstream, f"http://127.0.0.1:{self.server_port}"
         self.before = self.after = lambda path, body: None
-        self.paths = []
+        self.paths, self.closes_idle_connections = [], False
+
+    def create_certificate(self, directory):
+        """Prepare TLS for localhost, and return the file of the authority."""
+        authority, self.context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        authority.issue_cert("localhost").configure_cert(self.context)
+        authority.cert_pem.write_to_path(ca_file := str(directory / "ca.pem"))
+        return ca_file
 
     def handle_error(self, request, client_address):
         pass
 
 
 class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_CONNECT(self):
+        """Act as the far end of a tunnel."""
+        self.server.paths.append((self.path, self.headers["Proxy-Authorization"]))
+        self.send_response(200)
+        self.end_headers()
+        with self.server.context.wrap_socket(self.connection, server_side=True) as tunnel:
+            Handler(tunnel, self.client_address, self.server)
+
     def do_POST(self):
         body, name = self.rfile.read(int(self.headers["Content-Length"])), self.path.split("/")[-2]
         self.server.paths.append(name)
@@ -52,9 +71,11 @@ class Handler(BaseHTTPRequestHandler):
                 response = connection.getresponse()
                 content = response.read()
             answer = self.server.after(name, content) or (response.status, content)
+        self.close_connection = answer == HANG_UP or self.server.closes_idle_connections
         if answer != HANG_UP:
             self.send_response(answer[0])
             self.send_header("Location", "/elsewhere/")
+            self.send_header("Content-Length", str(len(answer[1])))
             self.end_headers()
             self.wfile.write(answer[1])
 
@@ -117,8 +138,11 @@ def start(proxy, tmp_path):
             return started[-1]
 
         yield start_service
-        for publisher in filter(None, (service.dashboard.publisher for service in started)):
-            publisher.close()
+        for dashboard in (service.dashboard for service in started):
+            with suppress(DashboardError):
+                dashboard.api.connection.close()
+            if dashboard.publisher:
+                dashboard.publisher.close()
 
 
 def list_identities():
@@ -176,16 +200,32 @@ def test_only_the_dashboards_own_confirmation_removes_a_record(start, proxy, cap
 
 
 def test_certificates_are_verified(start, proxy, tmp_path, caplog):
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("localhost").configure_cert(context)
-    authority.cert_pem.write_to_path(ca_file := str(tmp_path / "ca.pem"))
-    proxy.socket = context.wrap_socket(proxy.socket, server_side=True)
+    ca_file = proxy.create_certificate(tmp_path)
+    proxy.socket = proxy.context.wrap_socket(proxy.socket, server_side=True)
     url = f"https://localhost:{proxy.server_port}"
 
     assert "cannot be verified" in str(start(url=url).step())
     assert "cannot be verified" in str(start(url=url.replace("localhost", "127.0.0.1"), ca_file=ca_file).step())
     assert proxy.paths == []
     assert not start(url=url, ca_file=ca_file).step()
+
+
+def test_https_goes_through_the_proxy_of_the_environment(start, proxy, tmp_path, monkeypatch):
+    monkeypatch.setenv("https_proxy", proxy.url.replace("//", "//a%40b:c@"))
+    monkeypatch.setenv("no_proxy", "other.example")
+
+    assert not start(url="https://localhost:1", ca_file=proxy.create_certificate(tmp_path)).step()
+
+    assert proxy.paths == [("localhost:1", f"Basic {b64encode(b'a@b:c').decode()}"), "heartbeats", "claims"]
+
+
+def test_a_connection_that_was_closed_while_idle_is_replaced(start, proxy):
+    service, proxy.closes_idle_connections = start(), True
+    task_id = service.fail()
+
+    assert not service.step()
+
+    assert (list_identities(), proxy.paths) == ([task_id], ["heartbeats", "records", "claims"])
 
 
 @pytest.mark.parametrize("answer", [(413, b""), (500, b""), (503, b""), HANG_UP])
@@ -245,7 +285,7 @@ def test_losses_during_an_outage_are_reported_by_the_next_worker(start):
 
 @pytest.mark.parametrize("lost", ["records", "claims"])
 def test_lost_responses_neither_lose_nor_repeat_anything(start, proxy, lea, lost):
-    service, answers = start(), [HANG_UP, None] * 10
+    service, answers = start(), [HANG_UP, HANG_UP, None] * 10
     proxy.after = lambda path, body: answers.pop(0) if path == lost and answers else None
     service.fail()
     eventually(lambda: not service.step() and DeadLetter.objects.exists(), "the failure is stored")

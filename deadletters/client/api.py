@@ -1,0 +1,156 @@
+"""Make requests to a dashboard's API, and explain the errors."""
+
+import json
+import logging
+import random
+import re
+import ssl
+import time
+from base64 import b64encode
+from contextlib import suppress
+from functools import cached_property
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from typing import Any
+from urllib.parse import unquote, urlsplit
+from urllib.request import getproxies, proxy_bypass
+
+from deadletters.client.reporter import DashboardBusy, DashboardError
+from deadletters.common.text import excerpt
+
+log = logging.getLogger(__package__)
+
+API_PATH = "/api/v1/"
+TIMEOUT_SECONDS = 20
+"""For connecting, for sending a small request and for each read of the response."""
+MIN_BYTES_PER_SECOND = 100_000
+MAX_RESPONSE_BYTES = 512 * 2**20
+MAX_WAIT_SECONDS = 15
+"""The longest wait that the dashboard can ask for. After more, the worker would not count as live."""
+
+
+class RequestFailed(DashboardError):
+    """A request has failed, perhaps because of its content. `status` is None if there was no response."""
+
+    def __init__(self, message: str, status: int | None = None) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class API:
+    """Makes requests with a source's token, on one connection. It verifies certificates and follows no redirects."""
+
+    def __init__(self, url: str, token: str, ca_file: str | None) -> None:
+        self.url = url.rstrip("/").removesuffix(API_PATH.rstrip("/")) + API_PATH
+        self.token, self.ca_file = token, ca_file
+
+    @cached_property
+    def connection(self) -> HTTPConnection:
+        """The connection, which opens when it is used. Settings are checked here, so that none can stop the worker."""
+        if not re.fullmatch(r"https?://[^/@?#\s]+/[^?#\s]*", self.url) or not self.url.isascii():
+            problem = "DEADLETTERS_URL must be the dashboard's address, such as https://letters.example."
+        elif not re.fullmatch(r"[!-~]+", self.token):
+            problem = "DEADLETTERS_TOKEN must be the token that the dashboard's Sources page has shown."
+        else:
+            try:
+                return self._create_connection()
+            except (ValueError, HTTPException):
+                problem = "DEADLETTERS_URL or HTTPS_PROXY has an invalid host or port."
+            except OSError as error:
+                problem = f"DEADLETTERS_CA_FILE ({self.ca_file}) has no certificates that can be read: {error}."
+        raise DashboardError(problem, is_permanent=True)
+
+    def _create_connection(self) -> HTTPConnection:
+        url = urlsplit(self.url)
+        if url.scheme == "http":
+            connection = HTTPConnection(url.netloc, timeout=TIMEOUT_SECONDS)
+            if url.hostname not in ("localhost", "127.0.0.1", "::1"):
+                log.warning("DEADLETTERS_URL does not use HTTPS, so the token and the tasks are sent unencrypted.")
+            return connection
+        context = ssl.create_default_context(cafile=self.ca_file)
+        if not (address := getproxies().get("https")) or proxy_bypass(url.netloc):
+            return HTTPSConnection(url.netloc, timeout=TIMEOUT_SECONDS, context=context)
+        proxy = urlsplit(address if "://" in address else f"http://{address}")
+        connection = HTTPSConnection(proxy.hostname or "", proxy.port or 80, timeout=TIMEOUT_SECONDS, context=context)
+        credentials = b64encode(unquote(f"{proxy.username}:{proxy.password or ''}").encode()).decode()
+        headers = {"Proxy-Authorization": f"Basic {credentials}"} if proxy.username else {}
+        connection.set_tunnel(url.netloc, headers=headers)
+        return connection
+
+    def post(self, path: str, data: dict[str, Any], expected: str) -> dict[str, Any]:
+        """Return the JSON object in the response, which must have the key `expected`. Raises DashboardError."""
+        try:
+            response, content = self._request(f"{urlsplit(self.url).path}worker/{path}/", json.dumps(data).encode())
+        except ssl.SSLCertVerificationError as error:
+            raise DashboardError(
+                f"The certificate of {self.url} cannot be verified ({error.verify_message}). Check DEADLETTERS_URL, "
+                "or set DEADLETTERS_CA_FILE to the certificate of your own authority.",
+                is_permanent=True,
+            ) from None
+        except (OSError, HTTPException, ValueError) as error:
+            message = f"The dashboard at {self.url} cannot be reached ({excerpt(str(error), 200)})."
+            raise RequestFailed(f"{message} Check DEADLETTERS_URL.") from None
+        if response.status != HTTPStatus.OK:
+            raise self._explain(response)
+        with suppress(ValueError, RecursionError):
+            if isinstance(result := json.loads(content), dict) and expected in result:
+                return result
+        raise RequestFailed(f"{self.url} does not answer like a Deadletters dashboard. Check DEADLETTERS_URL.")
+
+    def _request(self, path: str, body: bytes) -> tuple[HTTPResponse, bytes]:
+        connection = self.connection
+        is_reused = connection.sock is not None
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
+        headers["User-Agent"] = "deadletters-client"  # Some proxies block requests without one.
+        try:
+            if not is_reused:
+                connection.connect()
+            connection.sock.settimeout(TIMEOUT_SECONDS + len(body) / MIN_BYTES_PER_SECOND)
+            connection.request("POST", path, body, headers)
+            with connection.getresponse() as response:
+                return response, _read(response)
+        except BaseException as error:
+            connection.close()
+            if is_reused and isinstance(error, ConnectionError | ssl.SSLError):  # It was closed while it was idle.
+                return self._request(path, body)
+            raise
+
+    def _explain(self, response: HTTPResponse) -> DashboardError:
+        match response.status:
+            case HTTPStatus.TOO_MANY_REQUESTS:
+                seconds = read_seconds(response.headers.get("Retry-After"), default=1)
+                return DashboardBusy("The dashboard is busy.", retry_seconds=seconds * random.uniform(0.5, 1))  # noqa: S311
+            case HTTPStatus.UNAUTHORIZED:
+                message = f"The dashboard at {self.url} does not accept DEADLETTERS_TOKEN. It may have been revoked."
+                return DashboardError(message, is_permanent=True)
+            case code if 300 <= code < 400:
+                location = excerpt(response.headers.get("Location", "").partition("?")[0], 200)
+                advice = f"It redirects to {location}. Check DEADLETTERS_URL."
+            case HTTPStatus.FORBIDDEN | HTTPStatus.NOT_FOUND | HTTPStatus.METHOD_NOT_ALLOWED:
+                advice = "Check DEADLETTERS_URL, and that the dashboard's API is installed."
+            case HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+                advice = "Raise the limit on request bodies in the dashboard's proxy, or its MAX_PAYLOAD_BYTES."
+            case _:
+                advice = "See the logs of the dashboard and its proxy."
+        return RequestFailed(
+            f"The dashboard at {self.url} answered with the status {response.status}. {advice}", response.status
+        )
+
+
+def _read(response: HTTPResponse) -> bytes:
+    """Read a body. The socket's timeout applies to each read, so it would not limit a body that arrives slowly."""
+    started, content = time.monotonic(), bytearray()
+    while chunk := response.read1(2**16):
+        content += chunk
+        is_too_slow = time.monotonic() - started > TIMEOUT_SECONDS + len(content) / MIN_BYTES_PER_SECOND
+        if is_too_slow or len(content) > MAX_RESPONSE_BYTES:
+            raise TimeoutError("the response does not end")
+    return bytes(content)
+
+
+def read_seconds(value: Any, *, default: float, maximum: float = MAX_WAIT_SECONDS) -> float:
+    """Return a duration that the dashboard has sent, or `default` if it is missing or invalid."""
+    with suppress(TypeError, ValueError):
+        if float(value) > 0:
+            return min(float(value), maximum)
+    return default
