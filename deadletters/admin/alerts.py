@@ -64,9 +64,13 @@ class AlertRuleForm(OptimisticLockForm):
 @admin.register(AlertRule)
 class AlertRuleAdmin(AuditedAdmin):
     audit_name = "alert_rule"
+    has_sources = True
     form = AlertRuleForm
     ordering = ("name", "id")
     list_display = ("name", "kind", "channel", "source", "message_type", "is_enabled")
+
+    def get_sources(self, obj: AlertRule) -> list[str] | None:
+        return [obj.source] if obj.source else None
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
         if TEST in request.POST:

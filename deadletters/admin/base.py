@@ -19,6 +19,7 @@ from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, UnreadableBody
 from deadletters.core.requests import FORM_TYPES, check_body
+from deadletters.core.rights import explain_refusal, get_allowed_sources
 from queues.admin import base as queues_admin
 
 
@@ -49,13 +50,43 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
-    """Visible to users with the dashboard's view permission, regardless of per-model permissions."""
+    """Visible to users with the dashboard's view permission, regardless of per-model permissions.
+
+    Attributes:
+        has_sources: Rows can belong to sources; see `get_sources()`. Otherwise a change needs unlimited permissions.
+    """
+
+    has_sources = False
 
     def get_urls(self) -> list[URLPattern]:
         return [URLPattern(url.pattern, _guard(url.callback), url.default_args, url.name) for url in super().get_urls()]
 
     def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return request.user.has_perm(permissions.VIEW)
+
+    def get_sources(self, obj: Any) -> Sequence[str] | None:
+        """Return the sources that a change to a row affects, or None for every source."""
+        return None
+
+    def get_permissions(self, action: str) -> Sequence[str]:
+        """Return the permissions that are needed to "add", "change" or "delete" a row."""
+        return ()
+
+    def is_allowed(self, request: HttpRequest, needed: Sequence[str], obj: Any) -> bool:
+        """Return True if the user has the permissions for a row's sources or, without a row, for any source."""
+        allowed = get_allowed_sources(request.user, *needed)
+        if allowed.is_all or not allowed or not self.has_sources:
+            return allowed.is_all
+        return obj is None or allowed.covers(self.get_sources(obj))
+
+    def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        """Say why a row is read-only, if that is because the user's permissions are limited to other sources."""
+        if (obj := kwargs.get("obj")) and not self.has_change_permission(request, obj):
+            needed = [name for name in self.get_permissions("change") if request.user.has_perm(name)]
+            refusals = (explain_refusal(request.user, name, self.get_sources(obj)) for name in needed)
+            if refusal := next(filter(None, refusals), ""):
+                self.message_user(request, refusal, messages.WARNING)
+        return super().render_change_form(request, context, *args, **kwargs)
 
     def get_view_on_site_url(self, obj: Any = None) -> str | None:
         """Link straight to the dashboard. Django's default redirect would load the whole row, payload included."""
@@ -73,6 +104,7 @@ class TriageAdmin(ReadOnlyAdmin):
         readonly_fieldsets: The other sections of the page, as `{heading: fields}`.
     """
 
+    has_sources = True
     triage_fields: Sequence[str] = ()
     readonly_fieldsets: Mapping[str, Sequence[Any]] = {}
 
@@ -80,8 +112,11 @@ class TriageAdmin(ReadOnlyAdmin):
         """Call the model's triage service. `kwargs` are `user`, `changes`, `reason` and `row_version`."""
         raise NotImplementedError
 
+    def get_permissions(self, action: str) -> Sequence[str]:
+        return (permissions.VIEW, permissions.TRIAGE)
+
     def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        return request.user.has_perms([permissions.VIEW, permissions.TRIAGE])
+        return self.is_allowed(request, self.get_permissions("change"), obj)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         triage_fields = list(self.triage_fields)
@@ -160,14 +195,24 @@ class AuditedAdmin(ReadOnlyAdmin):
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [] if obj is None else [*self.automatic_fields, *self.immutable_fields]
 
+    def get_permissions(self, action: str) -> Sequence[str]:
+        return [*self.required_permissions, f"{self.opts.app_label}.{get_permission_codename(action, self.opts)}"]
+
     def has_add_permission(self, request: HttpRequest) -> bool:
-        return self._has_permission(request, "add")
+        return self.is_allowed(request, self.get_permissions("add"), None)
 
     def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        return self._has_permission(request, "change")
+        return self.is_allowed(request, self.get_permissions("change"), obj)
 
     def has_delete_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        return self._has_permission(request, "delete")
+        return self.is_allowed(request, self.get_permissions("delete"), obj)
+
+    def save_form(self, request: HttpRequest, form: Any, change: bool) -> Any:
+        """Check the sources of the new values. Django has checked only the row as it was."""
+        obj = super().save_form(request, form, change)
+        for permission in self.get_permissions("change" if change else "add"):
+            log.authorize(request.user, permission, sources=self.get_sources(obj))
+        return obj
 
     @transaction.atomic
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
@@ -190,10 +235,6 @@ class AuditedAdmin(ReadOnlyAdmin):
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         for obj in queryset.select_for_update():
             self.delete_model(request, obj)
-
-    def _has_permission(self, request: HttpRequest, action: str) -> bool:
-        model_permission = f"{self.opts.app_label}.{get_permission_codename(action, self.opts)}"
-        return request.user.has_perms([*self.required_permissions, model_permission])
 
     def _record(self, request: HttpRequest, event: str, obj: Any, **values: Any) -> None:
         actor = log.Actor(name=request.user.get_username(), id=str(request.user.pk))

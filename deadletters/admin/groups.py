@@ -64,6 +64,9 @@ class FailureGroupAdmin(TriageAdmin):
         groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_RELATED_ROWS]
         return super().get_search_filter(term) | Q(pk__in=list(groups))
 
+    def get_sources(self, obj: FailureGroup) -> list[str] | None:
+        return counts.count_by_group([obj.pk])[obj.pk].sources
+
     def call_service(self, obj: FailureGroup, **kwargs: Any) -> None:
         change_group(group_id=obj.pk, **kwargs)
 

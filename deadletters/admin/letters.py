@@ -18,6 +18,7 @@ from deadletters.admin.columns import (
 )
 from deadletters.admin.forms import build_triage_form
 from deadletters.core.labels import get_label
+from deadletters.core.permissions import VIEW
 from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.actions import TRIAGE_ACTIONS
@@ -88,8 +89,10 @@ class DeadLetterAdmin(TriageAdmin):
         return super().get_queryset(request).filter(dead_lettered_at__gte=EARLIEST_TIME)
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        may_act = any(request.user.has_perm(action.permission) for action in TRIAGE_ACTIONS.values())
-        return may_act and self.has_view_permission(request)
+        return any(self.is_allowed(request, [VIEW, action.permission], obj) for action in TRIAGE_ACTIONS.values())
+
+    def get_sources(self, obj: DeadLetter) -> list[str]:
+        return [obj.source_table]
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         fieldsets = super().get_fieldsets(request, obj)
@@ -102,7 +105,7 @@ class DeadLetterAdmin(TriageAdmin):
         choices = [
             (action.name, action.label)
             for action in TRIAGE_ACTIONS.values()
-            if action.values and obj and action.applies_to(obj) and request.user.has_perm(action.permission)
+            if action.values and obj and action.applies_to(obj) and action.is_permitted(request.user, obj)
         ]
         field = deepcopy(form_class.base_fields["action"])  # Declared fields are shared between requests.
         field.widget.choices = [*BLANK_CHOICE_DASH, *choices]

@@ -16,7 +16,7 @@ from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.core import permissions
 from deadletters.core.exceptions import add_service_error
-from deadletters.models import LegalHold, RecoveryPolicy
+from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from queues.models import SourcePause
@@ -113,11 +113,15 @@ class SourcePauseAdmin(AuditedAdmin):
     """Saves through the pause services, which write their own audit entries."""
 
     required_permissions = (permissions.VIEW, permissions.TRIAGE)
+    has_sources = True
     form = PauseForm
     immutable_fields = ("source", "kind", "value")
     automatic_fields = ("paused_by", "paused_at")
     ordering = ("-paused_at", "-id")
     list_display = ("source", "kind", "value", "paused_by", "paused_at", "until", "reason")
+
+    def get_sources(self, obj: SourcePause) -> list[str] | None:
+        return pause_services.get_affected_sources(obj.source, obj.value.strip())
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
         if change:
@@ -162,12 +166,18 @@ class LegalHoldForm(OptimisticLockForm):
 @admin.register(LegalHold)
 class LegalHoldAdmin(AuditedAdmin):
     audit_name = "legal_hold"
+    has_sources = True
     form = LegalHoldForm
     search_fields = ("id",)
     immutable_fields = ("dead_letter_id", "group_id", "subject_type", "subject_id")
     automatic_fields = ("placed_by", "placed_at", "lifted_by", "lifted_at")
     ordering = ("-id",)
     list_display = ("id", *immutable_fields, "reason", "placed_by", "placed_at", "lifted_at")
+
+    def get_sources(self, obj: LegalHold) -> list[str] | None:
+        """A hold on a group or subject also covers the letters that any source adds to it later."""
+        letters = DeadLetter.objects.filter(pk__in=[obj.dead_letter_id])
+        return list(letters.values_list("source_table", flat=True)) or None
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         lift = ("lift",) if obj is not None and self.has_change_permission(request, obj) else ()

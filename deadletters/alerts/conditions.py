@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from urllib.parse import urlencode
 
-from django.db.models import Count, Exists, F, Max, OuterRef, Q, QuerySet, Subquery, Sum
+from django.db.models import Count, Exists, F, Func, IntegerField, Max, OuterRef, Q, QuerySet, Subquery, Sum
 from django.urls import reverse
 
 from deadletters.conf import conf
@@ -202,10 +202,19 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
 
 def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
     """Return the groups that a rule may report. Failed notifications are excluded, because they would cause a loop."""
+    is_muted = Q(muted_until_generation__isnull=False) | Q(muted_until__gt=now)
+    is_muted |= Q(muted_until_count__isnull=False, muted_until_count__gt=F("letters"))
+    # The mute of a user with limited permissions does not silence the letters of other sources.
+    other_letters = GroupCount.objects.filter(fingerprint=OuterRef("fingerprint"), version=OuterRef("version"), n__gt=0)
+    muted_sources = OuterRef(OuterRef("muted_sources"))
+    position = Func(muted_sources, F("source_table"), function="array_position", output_field=IntegerField())
+    other_letters = other_letters.alias(position=position).filter(position=None)
+    if rule.source:
+        other_letters = other_letters.filter(source_table=rule.source)
+    has_other_letters = Exists(GroupFingerprint.objects.filter(Exists(other_letters), group=OuterRef("pk")))
     return (
-        FailureGroup.objects.filter(message_type__startswith=rule.message_type, muted_until_generation=None)
-        .exclude(muted_until__gt=now)
-        .exclude(muted_until_count__isnull=False, muted_until_count__gt=F("letters"))
+        FailureGroup.objects.filter(message_type__startswith=rule.message_type)
+        .filter(~is_muted | (Q(muted_sources__isnull=False) & has_other_letters))
         .exclude(message_type=ALERT_MESSAGE_TYPE)
         .exclude(title="")
         .order_by("-last_seen_at")

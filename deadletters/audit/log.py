@@ -10,12 +10,13 @@ from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import PermissionDenied
+from django.db.models import QuerySet
 from django.db.models.functions import Left, Now
 from django.http import HttpRequest
 
 from deadletters.common.text import make_storable
-from deadletters.core.rights import SourceDenied, explain_refusal
-from deadletters.models import OperatorAction
+from deadletters.core.rights import SourceDenied, explain_refusal, explain_selection_refusal
+from deadletters.models import DeadLetter, OperatorAction
 from deadletters.models.activity import NAME_PREFIX
 from queues.core.redaction import mask_and_truncate, mask_text
 
@@ -51,6 +52,19 @@ def authorize(user: Any, permission: str, *, sources: Iterable[str] | None = Non
     if refusal := explain_refusal(user, permission, sources):
         raise SourceDenied(refusal)
     return Actor(name=user.get_username(), id=str(user.pk))
+
+
+def authorize_selection(user: Any, permission: str, *querysets: QuerySet[DeadLetter]) -> Actor:
+    """Like `authorize()`, but refuse only if the user may act on none of these letters. The caller skips the others."""
+    actor = authorize(user, permission, sources=())
+    if refusal := explain_selection_refusal(user, permission, *querysets):
+        raise SourceDenied(refusal)
+    return actor
+
+
+def authorize_letter(user: Any, permission: str, dead_letter_id: UUID) -> Actor:
+    """Like `authorize()`, for the source of one letter. The caller reports a letter that does not exist."""
+    return authorize_selection(user, permission, DeadLetter.objects.filter(pk=dead_letter_id))
 
 
 def record(

@@ -28,7 +28,7 @@ def report_letter(*, user: Any, source: str, message: ImportedMessage) -> Stored
         ObjectDoesNotExist: No webhook connector has that name.
         ValidationError: The message has no identity, without which a repeated report would create a second letter.
     """
-    actor = log.authorize(user, permissions.REPORT)
+    actor = log.authorize(user, permissions.REPORT, sources=[source])
     connector = get_connectors().get(source)
     if not isinstance(connector, WebhookConnector):
         raise ObjectDoesNotExist
@@ -48,7 +48,7 @@ def report_receipt(*, user: Any, token: str) -> UUID | None:
         ValidationError: The token is malformed.
         DeadLetter.DoesNotExist: The token was not issued, or its source collects its own receipts.
     """
-    actor = log.authorize(user, permissions.REPORT)
+    log.authorize(user, permissions.REPORT, sources=())
     secret = parse_token(token)
     if secret is None:
         raise field_error("token", _("is not a recovery token"))
@@ -56,6 +56,7 @@ def report_receipt(*, user: Any, token: str) -> UUID | None:
     connector = get_connectors().get(issued.source) if issued else None
     if issued is None or issued.is_remote or (connector and connector.runs_in_consumers):
         raise DeadLetter.DoesNotExist
+    actor = log.authorize(user, permissions.REPORT, sources=[issued.source])
     letter = DeadLetter.objects.locked().only("pk").get(pk=issued.dead_letter_id)
     if letter.tokens.filter(pk=issued.id, confirmed_at=None).exists():
         log.record(actor=actor, action="receipt", dead_letter_id=letter.pk)

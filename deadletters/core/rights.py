@@ -11,15 +11,17 @@ from typing import Any
 
 from django.contrib.auth import get_backends
 from django.core.exceptions import PermissionDenied
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 from django.utils.translation import gettext as _
 
 from deadletters.core.permissions import VIEW, VIEW_QUEUES
-from deadletters.models import SourceLimit
+from deadletters.models import DeadLetter, SourceLimit
 from queues.core.redaction import mask_and_truncate
 from queues.core.sources import BROKER, INBOX, SHORT_NAMES
 
 MAX_LISTED_SOURCES = 10
+SAMPLE_SIZE = 100
+"""The letters of a refused selection whose sources are named."""
 
 
 @dataclass(frozen=True)
@@ -41,6 +43,10 @@ class AllowedSources:
     def covers(self, sources: Iterable[str] | None) -> bool:
         """Return True if each of the sources is allowed. None stands for every source."""
         return self.names is None or (sources is not None and self.names.issuperset(sources))
+
+    def narrow(self, sources: Iterable[str] | None) -> list[str] | None:
+        """Return those of the sources that are allowed. None stands for every source."""
+        return self.as_list() if sources is None else [source for source in sources if source in self]
 
     def as_list(self) -> list[str] | None:
         """Return the value to store in a column. NULL stands for every source."""
@@ -86,6 +92,15 @@ def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -
         "refused": describe_sources(sources or ()),
         "allowed": describe_sources(allowed.names),
     }
+
+
+def explain_selection_refusal(user: Any, permission: str, *querysets: QuerySet[DeadLetter]) -> str:
+    """Return why a user's limits forbid an action on all of these letters, or "" if they allow it on any."""
+    allowed = get_allowed_sources(user, permission)
+    if allowed.is_all or any(letters.filter(allowed.as_filter()).exists() for letters in querysets):
+        return ""
+    samples = (letters.order_by().values_list("source_table", flat=True)[:SAMPLE_SIZE] for letters in querysets)
+    return explain_refusal(user, permission, {source for sample in samples for source in sample})
 
 
 def describe_sources(sources: Iterable[str]) -> str:

@@ -20,8 +20,10 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
+from deadletters.core.rights import get_allowed_sources
 from deadletters.groups import regrouping, rollup
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
+from deadletters.groups.services import authorize_groups
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
 from deadletters.policies import apply
@@ -61,7 +63,7 @@ def merge_groups(
         StaleChange: A group has changed since the user saw it.
         ValidationError: With the code "too_few_groups" or "too_many_fingerprints".
     """
-    actor = log.authorize(user, permissions.TRIAGE)
+    actor = log.authorize(user, permissions.TRIAGE, sources=())
     group_ids = {target_id, *source_ids}
     if len(group_ids) < 2:
         raise ValidationError(_("Select at least two groups to merge."), code="too_few_groups")
@@ -69,6 +71,7 @@ def merge_groups(
     groups = FailureGroup.objects.select_for_update().order_by("pk").in_bulk(group_ids)
     if missing := group_ids - groups.keys():
         raise FailureGroup.DoesNotExist(str(missing.pop()))
+    authorize_groups(user, permissions.TRIAGE, group_ids)
     if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
         raise StaleChange
     if GroupFingerprint.objects.filter(group__in=group_ids).count() > MAX_FINGERPRINTS:
@@ -98,7 +101,7 @@ def merge_groups(
         regrouping.inherit_triage(source, target)
         source.delete()
     if target.state == GroupState.FIXED:
-        log.authorize(user, permissions.RECOVER)
+        _authorize_replay(user, target)
     regrouping.save_regrouped(target, muted_for=muted_for)
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
     apply.enqueue_group_update(target_id)
@@ -135,10 +138,11 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         StaleChange: The combined group has changed since the user saw it.
         ValidationError: With the code "not_separable", if either group would have no fingerprint.
     """
-    actor = log.authorize(user, permissions.TRIAGE)
+    actor = log.authorize(user, permissions.TRIAGE, sources=())
     regrouping.lock_grouping()
     alias = GroupAlias.objects.get(pk=group_id)
     combined = FailureGroup.objects.select_for_update().get(pk=alias.group_id)
+    authorize_groups(user, permissions.TRIAGE, [combined.pk])
     if row_version not in (None, combined.row_version):
         raise StaleChange
     snapshot = alias.snapshot or {"fingerprints": []}
@@ -164,9 +168,10 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
     if group.state == GroupState.FIXED:
-        log.authorize(user, permissions.RECOVER)
+        _authorize_replay(user, group)
     group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
     group.muted_until_count = None
+    group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group, muted_for=regrouping.count_until_unmuted(combined))
     regrouping.save_regrouped(combined)
     rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
@@ -189,6 +194,12 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
         serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots
     )
     return [next(objects).object for objects in restored]
+
+
+def _authorize_replay(user: Any, group: FailureGroup) -> None:
+    """Check that the user may recover a fixed group's letters, and limit its replay to their sources. Does not save."""
+    authorize_groups(user, permissions.RECOVER, [group.pk])
+    group.fixed_sources = get_allowed_sources(user, permissions.RECOVER).narrow(group.fixed_sources)
 
 
 def _find_last_seen(group: FailureGroup) -> datetime:

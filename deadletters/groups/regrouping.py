@@ -29,12 +29,22 @@ def inherit_triage(source: FailureGroup, target: FailureGroup) -> None:
     target.owner = target.owner or source.owner
     target.ticket = target.ticket or source.ticket
     target.runbook = target.runbook or source.runbook
+    now = timezone.now()
+    if source.is_muted(now):
+        target.muted_sources = _combine(source.muted_sources, target.muted_sources if target.is_muted(now) else [])
+    if source.held_at:
+        target.held_sources = _combine(source.held_sources, target.held_sources if target.held_at else [])
     target.muted_until = max(filter(None, [target.muted_until, source.muted_until]), default=None)
     target.muted_until_generation = target.muted_until_generation or source.muted_until_generation
     if source.held_at and not target.held_at:
         # The hold starts now, so that earlier releases of the target's letters do not override it.
         target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, database_now()
         target.state, target.state_at = GroupState.HELD, timezone.now()
+
+
+def _combine(first: list[str] | None, second: list[str] | None) -> list[str] | None:
+    """Return the sources that either of two decisions covers. None stands for every source."""
+    return None if first is None or second is None else sorted({*first, *second})
 
 
 def count_until_unmuted(group: FailureGroup) -> int:

@@ -1,6 +1,6 @@
 """Triage a failure group. Used by the dashboard, the admin and the CLI."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 from uuid import UUID
 
@@ -11,13 +11,15 @@ from django.db.models.functions import Now
 from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
-from deadletters.groups.queries import lookup
+from deadletters.core.rights import get_allowed_sources
+from deadletters.groups.queries import counts, lookup
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.policies import apply
 
-INHERITED_FIELDS = {"operator_disposition", "muted_until", "muted_until_generation", "muted_until_count"}
+MUTE_FIELDS = {"muted_until", "muted_until_generation", "muted_until_count"}
+INHERITED_FIELDS = {"operator_disposition", *MUTE_FIELDS}
 """Changes to these fields are applied to the group's letters."""
 
 
@@ -36,10 +38,13 @@ def change_group(
     Unless `changes` sets the state, a new group becomes ongoing, and holding or releasing a group sets its state.
     Holds and mutes reach the first batch of letters immediately and the rest in the background.
 
+    Letters of other sources can join the group later. So if the user's permissions are limited, a hold, mute or fix
+    covers only the sources that they have now.
+
     Args:
         group_id: The group to change.
-        user: Needs the triage permission. Marking the group as fixed in a build replays its letters, so that also
-            needs the recover permission.
+        user: Needs the triage permission for all sources of the group's letters, unless `may_end` applies. Marking the
+            group as fixed in a build replays its letters, so that also needs the recover permission.
         changes: New values for fields of `GroupTriageForm`.
         reason: A comment for the audit log.
         row_version: The version that the user saw, or None to skip the check.
@@ -52,8 +57,10 @@ def change_group(
         StaleChange: The group has changed since the user saw it.
         ValidationError: A field cannot be changed or its value is invalid.
     """
-    actor = log.authorize(user, permissions.TRIAGE)
+    actor = log.authorize(user, permissions.TRIAGE, sources=())
     group = FailureGroup.objects.select_for_update(no_key=True).get(pk=group_id)
+    if not may_end(user, group, changes):
+        authorize_groups(user, permissions.TRIAGE, [group_id])
     if row_version not in (None, group.row_version):
         raise StaleChange
     cleaned = GroupTriageForm(changes, instance=group, reason=reason).get_values()
@@ -70,23 +77,45 @@ def change_group(
         elif group.state == GroupState.NEW or (group.state == GroupState.HELD and disposition == Disposition.NONE):
             cleaned["state"] = GroupState.ONGOING.value
         changed = ChangeSet.compare(group, cleaned)
+    values = {**changed.after, "row_version": F("row_version") + 1}
     if cleaned.get("state", group.state) == GroupState.FIXED and changed.after.keys() & {
         "state",
         "fixed_in_generation",
     }:
-        log.authorize(user, permissions.RECOVER)
+        authorize_groups(user, permissions.RECOVER, [group_id])
+        values["fixed_sources"] = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
 
-    values = {**changed.after, "row_version": F("row_version") + 1}
+    sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
+    if any(changed.after.get(name) for name in MUTE_FIELDS):
+        values["muted_sources"] = sources
     if "state" in changed.after:
         values["state_at"] = Now()
     if disposition is not None:
         values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
+        values["held_sources"] = sources
     FailureGroup.objects.filter(pk=group_id).update(**values)
     if INHERITED_FIELDS.intersection(changed.after):
         apply.enqueue_group_update(group_id)
     before, after = changed.as_json()
     log.record(actor=actor, action="triage", group_id=group_id, before=before, after=after, reason=reason)
     return changed
+
+
+def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> None:
+    """Raise `PermissionDenied` unless the user has a permission for all sources of the letters in each group."""
+    if not get_allowed_sources(user, permission).is_all:
+        log.authorize(user, permission, sources=())
+        for letters in counts.count_by_group(list(group_ids)).values():
+            log.authorize(user, permission, sources=letters.sources)
+
+
+def may_end(user: Any, group: FailureGroup, changes: Mapping[str, object]) -> bool:
+    """Return True if the changes only end a hold or mute that covers no other sources than the user's."""
+    sources = get_allowed_sources(user, permissions.TRIAGE)
+    if changes == {"operator_disposition": Disposition.NONE}:
+        return group.is_held and sources.covers(group.held_sources)
+    is_unmute = bool(changes) and changes.keys() <= MUTE_FIELDS and not any(changes.values())
+    return is_unmute and any(getattr(group, name) for name in MUTE_FIELDS) and sources.covers(group.muted_sources)
 
 
 def count_open(group: FailureGroup) -> int:

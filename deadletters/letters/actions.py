@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.core import permissions
 from deadletters.core.labels import get_label
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters.letters import STATUSES
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 
@@ -54,6 +55,10 @@ class Action:
     has_button: bool = True
     icon: str = ""
     key: str = ""
+
+    def is_permitted(self, user: Any, letter: DeadLetter) -> bool:
+        """Return True if the user has the action's permission for the letter's source."""
+        return letter.source_table in get_allowed_sources(user, self.permission)
 
     def get_blocking_status(self, letter: DeadLetter) -> str | None:
         """Return the name of the letter's status, such as "given_up", if it does not allow this action."""

@@ -44,6 +44,7 @@ class ItemReason(models.TextChoices):
     UNSUPPORTED = "unsupported", _("its source is not supported")
     NO_DESTINATION = "no_destination", _("it has no destination")
     BROKEN = "broken", _("the database rejected the message (SQLSTATE %(sqlstate)s)")
+    NOT_PERMITTED = "not_permitted", _("the user who prepared the run may not recover letters of its source")
     GONE = "gone", _("the letter was deleted")
     PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")

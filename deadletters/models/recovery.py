@@ -124,7 +124,7 @@ class RecoveryRun(models.Model):
         batch: The current batch, counted from 0.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
-            that its user may recover. The snapshot narrows them to those of the letters to send.
+            that its user may recover. The snapshot narrows them to those of its letters.
         warnings: The distinct warnings of the letters in the snapshot, most frequent first. `warned_count` is the
             number of those letters. A letter that gains a warning later gets a new version, and so is not sent.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.

@@ -9,14 +9,16 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import authorize
+from deadletters.audit.log import Actor, authorize
 from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
 from queues import wakeups
+from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import SOURCES
 from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
 from queues.store import controls
+from queues.transports.routes import RESERVED_PREFIXES
 
 KINDS: Mapping[str, Sequence[str]] = {
     Source.INBOX: (PauseKind.SOURCE, PauseKind.TYPE),
@@ -27,6 +29,22 @@ KINDS: Mapping[str, Sequence[str]] = {
 
 MAX_LANE_LENGTH = 500
 MAX_REASON_LENGTH = 500
+
+
+def get_affected_sources(source: str, destination: str | None) -> list[str] | None:
+    """Return the sources for which a user needs a permission to act on queued messages, or None for every source.
+
+    The outbox also carries the recoveries of connectors, and everyone's alerts.
+
+    Args:
+        source: The queue's table.
+        destination: For the outbox, the destination of the messages, or "" for all of them.
+    """
+    if source != Source.OUTBOX or destination is None:
+        return [source]
+    if destination.startswith(CONNECTOR_PREFIX):
+        return [destination.removeprefix(REMOTE_PREFIX).removeprefix(CONNECTOR_PREFIX)]
+    return None if not destination or destination.startswith(tuple(RESERVED_PREFIXES)) else [source]
 
 
 @transaction.atomic
@@ -42,7 +60,7 @@ def pause(
         ValidationError: The scope is invalid, or `until` is not in the future.
         AlreadyPaused: An active pause has the same scope.
     """
-    actor = authorize(user, permissions.TRIAGE)
+    actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
     scope = {"source": source, "kind": kind, "value": value.strip()}
     check_pause(**scope, until=until)
     SourcePause.objects.filter(**scope, until__lte=Now()).delete()
@@ -67,8 +85,7 @@ def change_pause(*, pause_id: int, user: Any, reason: str, until: datetime | Non
         ValidationError: The new expiry time is not in the future.
         SourcePause.DoesNotExist: The pause has already been removed.
     """
-    actor = authorize(user, permissions.TRIAGE)
-    source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
+    actor, source_pause = _authorize_and_lock(user, pause_id)
     before = describe(source_pause)
     if until != source_pause.until:
         _check_until(until)
@@ -89,8 +106,7 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
         PermissionDenied: The user lacks the triage permission.
         SourcePause.DoesNotExist: The pause has already been removed.
     """
-    actor = authorize(user, permissions.TRIAGE)
-    source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
+    actor, source_pause = _authorize_and_lock(user, pause_id)
     SourcePause.objects.filter(pk=pause_id).delete()
     log.record(actor=actor, action="resume", before=describe(source_pause), reason=_clean_reason(reason))
     wakeups.wake(source_pause.source)
@@ -105,7 +121,7 @@ def retry_destination(*, name: str, user: Any, reason: str = "") -> bool:
         PermissionDenied: The user lacks the recover permission.
         Destination.DoesNotExist: There is no such destination.
     """
-    actor = authorize(user, permissions.RECOVER)
+    actor = authorize(user, permissions.RECOVER, sources=get_affected_sources(Source.OUTBOX, name))
     destination = Destination.objects.select_for_update().get(name=name)
     if destination.state == CircuitState.CLOSED:
         return False
@@ -151,6 +167,13 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
             "value", _("must be text of at most %(limit)s characters") % {"limit": f"{MAX_LANE_LENGTH:,}"}
         )
     _check_until(until)
+
+
+def _authorize_and_lock(user: Any, pause_id: int) -> tuple[Actor, SourcePause]:
+    authorize(user, permissions.TRIAGE, sources=())
+    source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
+    sources = get_affected_sources(source_pause.source, source_pause.value)
+    return authorize(user, permissions.TRIAGE, sources=sources), source_pause
 
 
 def _check_until(until: datetime | None) -> None:

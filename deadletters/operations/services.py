@@ -13,6 +13,8 @@ from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import reason_required
 from deadletters.letters.store import Store, move_manually
+from deadletters.models import DeadLetter
+from deadletters.operations.pauses import get_affected_sources
 from deadletters.operations.queries.messages import MODELS, get_handler
 from queues import hooks, wakeups
 from queues.core.registry import AfterDeath
@@ -32,8 +34,7 @@ def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Ru
         PermissionDenied: The user lacks the recover permission.
         ObjectDoesNotExist: The message is no longer queued.
     """
-    actor = authorize(user, permissions.RECOVER)
-    before = _get_message(source, message_id)
+    actor, before = _authorize_message(user, permissions.RECOVER, source, message_id)
     result = controls.run_now(source, message_id)
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
@@ -54,8 +55,7 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
         PermissionDenied: The user lacks the triage permission.
         ObjectDoesNotExist: The message is no longer queued.
     """
-    actor = authorize(user, permissions.TRIAGE)
-    before = _get_message(source, message_id)
+    actor, before = _authorize_message(user, permissions.TRIAGE, source, message_id)
     result = controls.stop(source, message_id)
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
@@ -76,11 +76,11 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
         ValidationError: The reason is blank.
         ObjectDoesNotExist: The message is no longer queued.
     """
-    actor = authorize(user, permissions.TRIAGE)
+    authorize(user, permissions.TRIAGE, sources=())
     reason = _clean_reason(reason)
     if not reason:
         raise reason_required(_("to dead-letter a message"))
-    before = _get_message(source, message_id)
+    actor, before = _authorize_message(user, permissions.TRIAGE, source, message_id)
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
     controls.lock_message_stream(source, message_id)
     letter_id = move_manually(
@@ -101,7 +101,8 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
     Raises:
         PermissionDenied: The user lacks the triage permission.
     """
-    actor = authorize(user, permissions.TRIAGE)
+    source = DeadLetter.objects.filter(pk=held_by).values_list("source_table", flat=True).first()
+    actor = authorize(user, permissions.TRIAGE, sources=[source or Queue.named(queue).source])
     blocked = Stream.objects.filter(queue=queue, stream_id=stream_id, held_by=held_by)
     if not blocked.select_for_update().values_list("held_by", flat=True).exists():
         return False
@@ -119,9 +120,14 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
     return True
 
 
-def _get_message(source: str, message_id: UUID) -> Any:
+def _authorize_message(user: Any, permission: str, source: str, message_id: UUID) -> tuple[Actor, Any]:
+    """Return the actor, and the message as it is before the action."""
+    authorize(user, permission, sources=())
     columns = ("attempts", "delays", "releases", "scheduled_for", "dead_letter_id", "failure_reason")
-    return MODELS[source]._default_manager.filter(pk=message_id, processed_at=None).only(*columns).get()
+    queued = MODELS[source]._default_manager.filter(pk=message_id, processed_at=None)
+    message: Any = queued.only(*columns, *(["destination"] if source == Source.OUTBOX else [])).get()
+    sources = get_affected_sources(source, getattr(message, "destination", None) or None)
+    return authorize(user, permission, sources=sources), message
 
 
 def _blocks_stream(source: str, message_id: UUID) -> bool | None:

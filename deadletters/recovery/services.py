@@ -1,8 +1,8 @@
 """Recovery run services, used by views, the admin, the CLI and the scheduler.
 
-A function that takes a `user` checks the recover permission, changes the run and writes an audit entry in one
-transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExist`, or a `ValidationError` for the field "state"
-if the run's state does not allow the action.
+A function that takes a `user` checks the recover permission for the run's sources, changes the run and writes an audit
+entry in one transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExist`, or a `ValidationError` for the field
+"state" if the run's state does not allow the action.
 """
 
 from datetime import datetime
@@ -17,10 +17,11 @@ from django.utils.translation import gettext as _
 from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import Actor, authorize, authorize_selection
 from deadletters.common.text import make_storable
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
@@ -41,13 +42,18 @@ MAX_REASON_LENGTH = 1_000
 
 @transaction.atomic
 def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None = None) -> UUID:
-    """Create a run that selects its letters and then waits for `start`. Return its id."""
-    actor = authorize(user, permissions.RECOVER)
+    """Create a run that selects its letters and then waits for `start`. Return its id.
+
+    The run skips the letters of sources that the user may not recover. If that is all of them, it is refused.
+    """
+    sources = get_allowed_sources(user, permissions.RECOVER)
+    is_limited = not sources.is_all and user.has_perm(permissions.RECOVER)
+    actor = authorize_selection(user, permissions.RECOVER, *(snapshot.get_querysets(scope) if is_limited else ()))
     is_small = isinstance(scope, Letters)
     if isinstance(scope, Matching):
         group_id = group_id or scope.filters.group_id
         is_small = listing.count(scope.filters, MAX_INLINE_SNAPSHOT, now=timezone.now()) <= MAX_INLINE_SNAPSHOT
-    run = _create_run(scope, Plan(), actor, reason, kind=RunKind.MANUAL, group_id=group_id)
+    run = _create_run(scope, Plan(), actor, reason, kind=RunKind.MANUAL, group_id=group_id, sources=sources.as_list())
     log.record(
         actor=actor, action="run_prepare", run_id=run.pk, group_id=group_id, after=scope.as_json(), reason=reason
     )
@@ -94,8 +100,9 @@ def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int 
 
     Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
     """
-    authorize(user, permissions.EDIT_PAYLOAD)
+    authorize(user, permissions.EDIT_PAYLOAD, sources=())
     actor, run = _lock_unstarted(user, run_id, row_version)
+    authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     store.update_run(run_id, patch=patch.text if patch else "", patched_by=actor.name if patch else "")
     log.record(
         actor=actor,
@@ -129,7 +136,7 @@ def start(
     """
     actor, run = _lock_unstarted(user, run_id, row_version)
     if run.patch:
-        authorize(user, permissions.EDIT_PAYLOAD)
+        authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     waiting = runs.count_waiting(run_id)
     if count is not None and count != waiting:
         raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
@@ -207,8 +214,9 @@ def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: A
 
 def _authorize_and_lock(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
     """Check the permission and lock a run that is neither stopping nor ended."""
-    actor = authorize(user, permissions.RECOVER)
+    authorize(user, permissions.RECOVER, sources=())
     run = RecoveryRun.objects.select_for_update().get(pk=run_id)
+    actor = authorize(user, permissions.RECOVER, sources=run.sources)
     if run.stop_reason or run.has_ended:
         raise _state_error(_("The run has already finished or been stopped."), "ended")
     return actor, run

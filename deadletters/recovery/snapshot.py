@@ -30,13 +30,13 @@ MAX_WARNINGS = 100
 _INSERT_ITEMS_SQL = f"""
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
-           l.dead_lettered_at, l.queue_position,
-           CASE l.recovery_status
-                WHEN {RecoveryStatus.RECOVERING} THEN 'recovering'
-                WHEN {RecoveryStatus.RECOVERED} THEN 'recovered'
-                WHEN {RecoveryStatus.PERMANENTLY_FAILED} THEN 'given_up'
-                WHEN {RecoveryStatus.REDELIVERED} THEN 'redelivered'
-                ELSE CASE WHEN l.origin IS NOT NULL AND l.destination IS NULL THEN 'no_destination' END
+           l.dead_lettered_at, l.queue_position, l.source_table,
+           CASE WHEN l.source_table <> ALL (%s::text[]) THEN 'not_permitted'
+                WHEN l.recovery_status = {RecoveryStatus.RECOVERING} THEN 'recovering'
+                WHEN l.recovery_status = {RecoveryStatus.RECOVERED} THEN 'recovered'
+                WHEN l.recovery_status = {RecoveryStatus.PERMANENTLY_FAILED} THEN 'given_up'
+                WHEN l.recovery_status = {RecoveryStatus.REDELIVERED} THEN 'redelivered'
+                WHEN l.origin IS NOT NULL AND l.destination IS NULL THEN 'no_destination'
            END AS skip_reason
       FROM ({{selection}}) AS selected(id)
      CROSS JOIN LATERAL (
@@ -45,7 +45,7 @@ WITH letters AS MATERIALIZED (
      LIMIT %s
 ), numbered AS (
     SELECT *, row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters
-)
+), inserted AS (
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
        state, ended_at, reason, reason_params)
@@ -56,6 +56,9 @@ SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, r
        CASE WHEN l.skip_reason IN ('recovering', 'recovered') THEN deadletters_recovered_by(l.dead_letter_id) END
   FROM numbered l CROSS JOIN (SELECT %s::uuid AS id) run
  ORDER BY l.number
+)
+SELECT count(*), array_agg(DISTINCT source_table) FILTER (WHERE skip_reason IS DISTINCT FROM 'not_permitted')
+  FROM letters
 """  # noqa: S608 - built from constants
 
 # Letters that were selected by id but have been deleted are reported as skipped.
@@ -98,7 +101,7 @@ def take_snapshot(run: RecoveryRun) -> None:
     with translation.override("en"):  # The error is stored, so it must not depend on the current user's language.
         try:
             with transaction.atomic(), statement_timeout(TIMEOUT_SECONDS):
-                count = _insert_items(run.pk, parse_scope(run.scope))
+                count, sources = _insert_items(run, parse_scope(run.scope))
                 _save_warnings(run.pk)
         except (ValidationError, ValueError) as error:
             _end(run, RunState.STOPPED, StopReason.INVALID_SCOPE, error=error_message(error))
@@ -119,7 +122,12 @@ def take_snapshot(run: RecoveryRun) -> None:
         most_common = counts.order_by("-count", "fingerprint")[:MAX_FINGERPRINTS]
         fingerprints = [] if run.group_id else [row["fingerprint"] for row in most_common]
         store.update_run(
-            run.pk, state=RunState.READY, snapshot_at=Now(), snapshot_size=count, fingerprints=fingerprints
+            run.pk,
+            state=RunState.READY,
+            snapshot_at=Now(),
+            snapshot_size=count,
+            fingerprints=fingerprints,
+            sources=sources or run.sources,
         )
 
 
@@ -128,18 +136,18 @@ def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object
     store.end_run(run.pk, state)
 
 
-def _insert_items(run_id: UUID, scope: Scope) -> int:
-    """Insert up to `MAX_ITEMS` + 1 items and return their number."""
-    queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in _get_querysets(scope)]
+def _insert_items(run: RecoveryRun, scope: Scope) -> tuple[int, list[str] | None]:
+    """Insert up to `MAX_ITEMS` + 1 items. Return their number, and their sources among those that the run may send."""
+    queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in get_querysets(scope)]
     selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
     params = [param for _, query_params in queries for param in query_params]
     with connection.cursor() as cursor:
-        cursor.execute(_INSERT_ITEMS_SQL.format(selection=selection), [*params, MAX_ITEMS + 1, run_id])
-        count: int = cursor.rowcount
+        cursor.execute(_INSERT_ITEMS_SQL.format(selection=selection), [run.sources, *params, MAX_ITEMS + 1, run.pk])
+        count, sources = cursor.fetchone()
         if isinstance(scope, Letters):
-            cursor.execute(_INSERT_MISSING_SQL, {"run": run_id, "offset": count, "ids": list(scope.ids)})
+            cursor.execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": count, "ids": list(scope.ids)})
             count += cursor.rowcount
-    return count
+    return count, sources
 
 
 def _save_warnings(run_id: UUID) -> None:
@@ -158,7 +166,8 @@ def skip_warned_items(run_id: UUID, reason: ItemReason, allowed: Sequence[str] =
         return int(cursor.rowcount)
 
 
-def _get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
+def get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
+    """Return the letters of a scope, as disjoint querysets."""
     match scope:
         case Letters(ids=ids):
             return [DeadLetter.objects.filter(pk__in=ids)]

@@ -91,7 +91,7 @@ def export_letter(*, dead_letter_id: UUID, user: Any) -> str:
 @transaction.atomic
 def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> export_queries.StoredPayload:
     """Return the unmasked payload for download. Raises `ValidationError` if the reason is blank or too long."""
-    actor = log.authorize(user, permissions.REVEAL)
+    actor = log.authorize_letter(user, permissions.REVEAL, dead_letter_id)
     reason = clean_reason(reason)
     payload = export_queries.get_stored_payload(dead_letter_id)
     log.record(

@@ -55,8 +55,18 @@ LANGUAGE sql STABLE AS $$
            own.disposition, holder.group_id, greatest(l.muted_until, g.muted_until)
       FROM wh_dead_letters l
       LEFT JOIN LATERAL (
-           SELECT g.*, CASE g.state WHEN 'fixed' THEN g.fixed_in_generation END AS fixed_in
+           SELECT g.group_id, g.letters,
+                  CASE WHEN covers.hold THEN g.held_at END AS held_at,
+                  CASE WHEN covers.mute THEN g.muted_until END AS muted_until,
+                  CASE WHEN covers.mute THEN g.muted_until_generation END AS muted_until_generation,
+                  CASE WHEN covers.mute THEN g.muted_until_count END AS muted_until_count,
+                  CASE WHEN covers.fix AND g.state = 'fixed' THEN g.fixed_in_generation END AS fixed_in
              FROM deadletters_failure_groups g
+            -- The decision of a user with limited permissions covers only the letters of their sources.
+            CROSS JOIN LATERAL (
+                  SELECT (l.source_table = ANY (g.held_sources)) IS NOT FALSE AS hold,
+                         (l.source_table = ANY (g.muted_sources)) IS NOT FALSE AS mute,
+                         (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS fix) covers
             WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
                                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
             LIMIT 1) g ON true

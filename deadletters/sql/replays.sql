@@ -5,6 +5,7 @@
 --   * The letter is open or held by its policy. No operator has held or muted it or its group.
 --   * It has no warnings.
 --   * The group is not marked as fixed in another build.
+--   * If it is marked as fixed in this build, the user who did that could recover the letters of this source.
 --   * The letter has been neither replayed nor dead-lettered on this build.
 --   * Its policy is automatic, or its group is marked as fixed in this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
@@ -19,6 +20,7 @@ LANGUAGE sql STABLE AS $$
       JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
      WHERE g.group_id = p_group AND (g.state <> 'fixed' OR g.fixed_in_generation = p_build)
+       AND (g.state <> 'fixed' OR (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE)
        AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
        AND (SELECT r.restriction FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
        AND NOT l.retried_on_generations @> ARRAY[p_build]

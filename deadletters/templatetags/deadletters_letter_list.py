@@ -52,7 +52,7 @@ def recover_all_label(count: LetterCount | None) -> str:
 
 @register.simple_tag(takes_context=True)
 def can_recover(context: template.Context, letter: DeadLetter) -> bool:
-    return ACTIONS["recover"].applies_to(letter) and ACTIONS["recover"].permission in context["perms"]
+    return ACTIONS["recover"].applies_to(letter) and ACTIONS["recover"].is_permitted(context["request"].user, letter)
 
 
 @register.filter
@@ -63,7 +63,8 @@ def is_recovering(letter: DeadLetter) -> bool:
 @register.simple_tag(takes_context=True)
 def row_actions(context: template.Context, letter: DeadLetter) -> Sequence[Action]:
     """Return the triage actions without input that the user can apply to a letter."""
-    return [action for action in get_buttons(letter) if not action.fields and action.permission in context["perms"]]
+    user = context["request"].user
+    return [action for action in get_buttons(letter) if not action.fields and action.is_permitted(user, letter)]
 
 
 @register.filter

@@ -159,7 +159,7 @@ def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
         "now": now,
         "celery_queue": DISPATCHER.queue,
         "form": form,
-        "can_add": request.user.has_perm(permissions.ADD_SOURCE),
+        "can_add": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
     }
     return render(request, "deadletters/sources/list.html", context, status=form.status_code)
 

@@ -3,13 +3,16 @@
 A subject's type and id are query parameters, because a path cannot hold arbitrary text such as "..".
 """
 
+from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
+from uuid import UUID
 
 from django import forms
 from django.contrib import messages
 from django.core.exceptions import ValidationError
+from django.db.models import Count
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -20,10 +23,12 @@ from django_htmx.http import push_url
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
+from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
 from deadletters.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.letters import services
 from deadletters.letters.queries import counts
 from deadletters.letters.queries.listing import get_subject_key
+from deadletters.letters.services.notes import select_subject_letters
 from deadletters.models import RecoveryStatus
 from deadletters.reports import subject_detail, subjects
 from deadletters.web.common import cli_hints
@@ -113,15 +118,17 @@ def _get_context(
     total = sum(by_status.values())
     page = subject_detail.get_letter_page(subject_type, subject_id, after, total=total)
     filters = _get_letter_filter(subject_type, subject_id)
+    notes = _get_notes_context(request, subject_type, subject_id)
+    key = notes["note_key"]
     return {
-        **_get_notes_context(request, subject_type, subject_id),
+        **notes,
         "subject_type": subject_type,
         "subject_id": subject_id,
         "subject_url": _build_url("subject_detail", subject_type, subject_id),
         "by_status": by_status,
         "total": total,
-        "open_count": by_status.get(RecoveryStatus.PENDING, 0),
-        "recoverable": counts.sum_statuses(by_status).recoverable,
+        "open_count": _count_permitted(request, permissions.TRIAGE, key, by_status).get(RecoveryStatus.PENDING, 0),
+        "recoverable": counts.sum_statuses(_count_permitted(request, permissions.RECOVER, key, by_status)).recoverable,
         "summary": subject_detail.get_summary(subject_type, subject_id),
         "page": page,
         "timeline": subject_detail.get_timeline(page.rows),
@@ -131,14 +138,27 @@ def _get_context(
     }
 
 
+def _count_permitted(
+    request: HttpRequest, permission: str, key: UUID, by_status: Mapping[int, int]
+) -> Mapping[int, int]:
+    """Reduce a subject's counts by status to the letters for which the user has a permission."""
+    allowed = get_allowed_sources(request.user, permission)
+    if allowed.is_all:
+        return by_status
+    letters = select_subject_letters(key).filter(allowed.as_filter())
+    return dict(letters.order_by().values_list("recovery_status").annotate(Count("pk", distinct=True)))
+
+
 def _get_notes_context(request: HttpRequest, subject_type: str, subject_id: str) -> dict[str, Any]:
     key = get_subject_key(subject_type, subject_id)
+    refusal = explain_selection_refusal(request.user, permissions.TRIAGE, select_subject_letters(key))
     return {
+        "refusal": refusal,
         "notes": subject_detail.get_notes(key),
         "note_url": _build_url("subject_add_note", subject_type, subject_id),
         "note_key": key,
         "max_note": services.MAX_NOTE,
-        "can_triage": request.user.has_perm(permissions.TRIAGE),
+        "can_triage": request.user.has_perm(permissions.TRIAGE) and not refusal,
         "now": timezone.now(),
     }
 

@@ -19,6 +19,7 @@ from deadletters.models import (
     LegalHold,
     Note,
     RecoveryPolicy,
+    SourceLimit,
 )
 from queues.models import (
     DeliveryLogEntry,
@@ -77,6 +78,7 @@ def create_admin_rows() -> dict[type[Model], Any]:
         LegalHold: LegalHold.objects.create(dead_letter_id=letter.pk, reason="the auditors", placed_by="lea").pk,
         RecoveryPolicy: RecoveryPolicy.objects.first().pk,
         AlertRule: AlertRule.objects.create(name="On call", kind="new_group", channel="chat").pk,
+        SourceLimit: SourceLimit.objects.create(auth_group_id=0, sources=["<script>alert(1)"]).pk,
         **_create_queue_rows(),
     }
 

@@ -33,7 +33,7 @@ def add_source(*, user: Any, name: str, reason: str = "") -> str:
     Raises:
         ValidationError: The name is invalid or belongs to a connector, or, with the code "unique", to a remote source.
     """
-    actor = log.authorize(user, permissions.ADD_SOURCE, sources=[name])
+    actor = log.authorize(user, permissions.ADD_SOURCE)
     if problem := find_name_problem(name):
         raise field_error("name", problem)
     if name in get_connectors():

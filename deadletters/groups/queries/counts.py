@@ -26,6 +26,11 @@ class LetterCounts:
         return dict(sum(map(Counter, self.by_source.values()), Counter[int]()))
 
     @property
+    def sources(self) -> list[str] | None:
+        """The sources for which a user needs a permission to change the group. None, for all, if it has no letters."""
+        return list(self.by_source) or None
+
+    @property
     def total(self) -> int:
         return sum(self.by_status.values())
 

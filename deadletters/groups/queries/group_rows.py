@@ -39,6 +39,7 @@ class GroupRow:
     Attributes:
         note: The masked beginning of the newest note.
         by_status: Letter counts by recovery status.
+        source: The only source that is counted, or None for all.
         all_sources: The letter counts of the whole group.
         first_seen_at: None, like `last_seen_at`, if the group has never had a letter from the source.
         hours: Failures in each of the last `TREND_HOURS` hours, oldest first.
@@ -50,6 +51,7 @@ class GroupRow:
     group: FailureGroup
     note: str
     by_status: Mapping[int, int]
+    source: str | None
     all_sources: counts.LetterCounts
     first_seen_at: datetime | None
     last_seen_at: datetime | None
@@ -135,6 +137,7 @@ def build_rows(
                 group=group,
                 note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
                 by_status=all_sources.by_source.get(source, {}) if source else all_sources.by_status,
+                source=source,
                 all_sources=all_sources,
                 first_seen_at=first_seen_at,
                 last_seen_at=last_seen_at,

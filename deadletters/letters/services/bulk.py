@@ -12,10 +12,11 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import Actor, authorize_selection
 from deadletters.common.text import make_storable
 from deadletters.core.exceptions import field_error
 from deadletters.core.labels import get_label
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS
 from deadletters.letters.forms import LetterTriageForm
@@ -68,7 +69,7 @@ def bulk_triage(
     reason: str = "",
     description: str,
 ) -> BulkResult:
-    """Apply an action to letters, skipping those whose status does not allow it.
+    """Apply an action to letters, skipping those whose status does not allow it or whose source the user lacks.
 
     Each batch is its own transaction. The audit log gets one entry for the request, and one for each changed letter.
 
@@ -81,16 +82,17 @@ def bulk_triage(
         description: The selection as it was shown to the user, for the audit log.
 
     Raises:
-        PermissionDenied: The user lacks the permission.
+        PermissionDenied: The user lacks the permission, or has it for none of the letters.
         ValidationError: The action or a value is invalid, or there are too many ids.
     """
     rule = get_action(action, BULK_ACTIONS)
-    actor = authorize(user, rule.permission)
+    letter_ids = sorted(set(ids))
+    actor = authorize_selection(user, rule.permission, DeadLetter.objects.filter(pk__in=letter_ids))
+    sources = get_allowed_sources(user, rule.permission)
     changes = changes or {}
     note = clean_note(changes.get("text", "")) if action == "note" else ""
     values = LetterTriageForm({name: changes.get(name) for name in rule.fields}, reason=reason).get_values()
     values |= rule.get_values()
-    letter_ids = sorted(set(ids))
     if len(letter_ids) > MAX_LETTERS:
         raise field_error(
             "letters", _("are limited to %(limit)s at a time") % {"limit": f"{MAX_LETTERS:,}"}, code="too_many"
@@ -105,15 +107,20 @@ def bulk_triage(
             if start == 0:
                 request = {"action": action, "letters": len(letter_ids), "scope": mask_text(make_storable(description))}
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
-            letters = list(DeadLetter.objects.filter(pk__in=batch).locked().only(*TRIAGE_COLUMNS))
+            selected = DeadLetter.objects.filter(pk__in=batch)
+            left_out = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
+            letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS))
             allowed = [letter for letter in letters if not rule.get_blocking_status(letter)]
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
             changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
         changed_ids.extend(changed)
         skipped += Counter(get_label(status) for status in map(rule.get_blocking_status, letters) if status)
-        skipped += Counter({_("with warnings"): len(refused)})
-        skipped += Counter({_("already up to date"): len(allowed) - len(changed), _("gone"): len(batch) - len(letters)})
+        skipped += Counter(
+            {_("with warnings"): len(refused), _("of sources that your permission does not cover"): left_out}
+        )
+        skipped += Counter({_("already up to date"): len(allowed) - len(changed)})
+        skipped += Counter({_("gone"): len(batch) - len(letters) - left_out})
     return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at)
 
 

@@ -11,7 +11,7 @@ from django.db import connection, transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import Actor, authorize, authorize_letter
 from deadletters.common import typed_json
 from deadletters.common.text import make_storable
 from deadletters.connectors.celery import CeleryConnector
@@ -71,7 +71,7 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
         DeadLetter.DoesNotExist: There is no such letter.
         ValidationError: The payload is larger than `max_bytes`.
     """
-    authorize(user, EDIT.permission)
+    authorize_letter(user, EDIT.permission, dead_letter_id)
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
     row_version = DeadLetter.objects.values_list("row_version", flat=True).get(pk=dead_letter_id)
     text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes)
@@ -114,7 +114,7 @@ def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row
         ValidationError: The text or reason is invalid, or the letter cannot be edited.
         StaleChange: The letter changed after the draft was loaded.
     """
-    actor = authorize(user, EDIT.permission)
+    actor = authorize_letter(user, EDIT.permission, dead_letter_id)
     reason = clean_reason(reason)
     draft = get_draft(dead_letter_id=dead_letter_id, user=user)
     _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
@@ -127,7 +127,7 @@ def restore_payload(*, user: Any, dead_letter_id: UUID, version: int, reason: st
 
     Raises `DeadLetterPayload.DoesNotExist` for an unknown version, in addition to the errors of `edit_payload`.
     """
-    actor = authorize(user, EDIT.permission)
+    actor = authorize_letter(user, EDIT.permission, dead_letter_id)
     return save_version(dead_letter_id, actor, clean_reason(reason), row_version, restore=version)
 
 

@@ -11,11 +11,11 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import Actor, authorize_selection
 from deadletters.common.text import make_storable
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries.listing import get_subject_key
-from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, Note
+from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
 
 MAX_NOTE = 4_000
 """Maximum length of a note, in characters."""
@@ -28,11 +28,12 @@ def add_note(*, text: str, user: Any, dead_letter_id: UUID | None = None, group_
     """Add a note to either a letter or a group. A repeated submission returns the existing note.
 
     Raises:
-        PermissionDenied: The user may not triage.
+        PermissionDenied: The user may not triage the letter, or any letter of the group.
         ObjectDoesNotExist: There is no such letter or group.
         ValidationError: The text is blank or too long.
     """
-    actor = authorize(user, ACTIONS["note"].permission)
+    letters = select_group_letters(group_id) if group_id else DeadLetter.objects.filter(pk__in=[dead_letter_id])
+    actor = authorize_selection(user, ACTIONS["note"].permission, letters)
     text = clean_note(text)
     # The lock makes the second of two concurrent submissions see the first.
     if dead_letter_id and not group_id:
@@ -55,12 +56,12 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     """Add a note to a subject. A repeated submission returns the existing note.
 
     Raises:
-        PermissionDenied: The user may not triage.
+        PermissionDenied: The user may not triage any letter of the subject.
         ValidationError: The text is blank or too long, or the subject has no letters.
     """
-    actor = authorize(user, ACTIONS["note"].permission)
-    text = clean_note(text)
     key = get_subject_key(subject_type, subject_id)
+    actor = authorize_selection(user, ACTIONS["note"].permission, select_subject_letters(key))
+    text = clean_note(text)
     # The lock delays a purge of the subject's last letter until the note is visible to it. It also makes the second
     # of two concurrent submissions see the first.
     links = DeadLetterSubject.objects.filter(subject_key=key).order_by("dead_letter_id")
@@ -73,6 +74,17 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     # Audit entries cannot be purged, so they must not contain the subject's id.
     log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
     return note
+
+
+def select_group_letters(group_id: UUID) -> QuerySet[DeadLetter]:
+    """Return the letters of a group. A user who may triage any of them may add a note to the group."""
+    fingerprints = GroupFingerprint.objects.filter(group=group_id)
+    return DeadLetter.objects.filter(error_fingerprint__in=fingerprints.values("fingerprint"))
+
+
+def select_subject_letters(key: UUID) -> QuerySet[DeadLetter]:
+    """Return the letters of a subject. A user who may triage any of them may add a note to the subject."""
+    return DeadLetter.objects.filter(subjects__subject_key=key)
 
 
 def clean_note(text: str) -> str:

@@ -11,8 +11,9 @@ from django.db.models.functions import Greatest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.audit.log import authorize
+from deadletters.audit.log import authorize_selection
 from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import Cursor, LetterFilter
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
@@ -29,6 +30,7 @@ SKIP_REASONS = {
     "recovering": gettext_noop("a recovery is in progress"),
     "legal_hold": gettext_noop("it is under a legal hold"),
     "blocks_stream": gettext_noop("it blocks a stream, which must be unblocked as well"),
+    "not_permitted": gettext_noop("your permission does not cover its source"),
     "gone": gettext_noop("there is no such letter"),
 }
 """Messages for the outcomes of `deadletters_purge` in `sql/purge.sql`."""
@@ -71,13 +73,13 @@ def purge_letters(
         row_version: For a single letter, the version that the user saw.
 
     Raises:
-        PermissionDenied: The user may not purge.
+        PermissionDenied: The user may not purge any of the letters.
         ValidationError: The reason is blank, or there are too many ids.
         StaleChange: The letter no longer has `row_version`.
     """
-    actor = authorize(user, ACTIONS["purge"].permission)
-    reason = clean_reason(reason)
     ids = list(dict.fromkeys(dead_letter_ids))
+    actor = authorize_selection(user, ACTIONS["purge"].permission, DeadLetter.objects.filter(pk__in=ids))
+    reason = clean_reason(reason)
     if len(ids) > MAX_PURGED:
         raise field_error(
             "letters", _("are limited to %(limit)s at a time") % {"limit": f"{MAX_PURGED:,}"}, code="too_many"
@@ -87,6 +89,8 @@ def purge_letters(
         raise StaleChange
 
     outcomes = {letter.pk: status for letter in letters if (status := ACTIONS["purge"].get_blocking_status(letter))}
+    sources = get_allowed_sources(user, ACTIONS["purge"].permission)
+    outcomes |= {letter.pk: "not_permitted" for letter in letters if letter.source_table not in sources}
     allowed = [letter_id for letter_id in ids if letter_id not in outcomes]
     with connection.cursor() as cursor:
         cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [allowed, unblock_streams])
@@ -148,9 +152,13 @@ def select_for_purge(filters: LetterFilter) -> Sequence[QuerySet[DeadLetter]]:
 def purge_selection(
     querysets: Sequence[QuerySet[DeadLetter]], *, user: Any, reason: str, unblock_streams: bool = False
 ) -> Iterator[PurgeResult]:
-    """Purge the result of `select_for_purge`, yielding after each committed batch. See `purge_letters` for errors."""
-    authorize(user, ACTIONS["purge"].permission)
-    for letters in querysets:
+    """Purge the result of `select_for_purge`, yielding after each committed batch. See `purge_letters` for errors.
+
+    The letters of sources that the user may not purge are left out, and are not reported.
+    """
+    authorize_selection(user, ACTIONS["purge"].permission, *querysets)
+    is_allowed = get_allowed_sources(user, ACTIONS["purge"].permission).as_filter()
+    for letters in (queryset.filter(is_allowed) for queryset in querysets):
         sort_keys = letters.order_by(*listing.ORDER).values_list("dead_lettered_at", "pk")
         cursor = None
         while batch := list(sort_keys.filter(listing.older_than(cursor))[:MAX_PURGED]):

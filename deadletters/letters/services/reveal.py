@@ -8,7 +8,7 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import authorize
+from deadletters.audit.log import authorize_letter
 from deadletters.common.text import escape_controls, make_storable, truncate
 from deadletters.core.exceptions import field_error
 from deadletters.letters.actions import ACTIONS
@@ -49,7 +49,7 @@ def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) ->
         DeadLetter.DoesNotExist: There is no such letter.
         ValidationError: The reason is blank, the field is not masked, or the payload is too large.
     """
-    actor = authorize(user, ACTIONS["reveal"].permission)
+    actor = authorize_letter(user, ACTIONS["reveal"].permission, dead_letter_id)
     reason = clean_reason(reason)
     letter = get_letter(dead_letter_id)
     ACTIONS["reveal"].check_status(letter)

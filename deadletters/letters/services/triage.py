@@ -9,12 +9,12 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.db.models import F, OuterRef, Subquery
+from django.db.models import F, OuterRef, Q, Subquery
 from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import Actor, authorize_letter
 from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.db import fetch_all
@@ -80,7 +80,7 @@ def recover(
         StaleChange: The letter no longer has `row_version`.
     """
     action = ACTIONS["recover"]
-    actor = authorize(user, action.permission)
+    actor = authorize_letter(user, action.permission, dead_letter_id)
     letter = _lock_letter(dead_letter_id, row_version)
     blocking_status = action.get_blocking_status(letter)
     warnings = [] if blocking_status or letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
@@ -143,11 +143,11 @@ def change_letter(
             raise field_error(name, _("cannot be changed"), code="read_only")
         requested[setter.name] = setter
     for permission in [each.permission for each in requested.values()] or [permissions.TRIAGE]:
-        actor = authorize(user, permission)
+        actor = authorize_letter(user, permission, dead_letter_id)
 
     letter = _lock_letter(dead_letter_id, row_version)
     if disposition == Disposition.NONE and ACTIONS["reopen"].applies_to(letter):
-        authorize(user, ACTIONS["reopen"].permission)
+        authorize_letter(user, ACTIONS["reopen"].permission, dead_letter_id)
         requested[action] = ACTIONS["reopen"]
     values = LetterTriageForm(entered, instance=letter, reason=reason).get_values()
     for each in requested.values():
@@ -234,6 +234,7 @@ def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, r
 def _copy_group_holds(ids: Sequence[UUID]) -> None:
     """Attach letters to the hold of their group, if any. Otherwise their `decided_at` would count as a release."""
     held_groups = FailureGroup.objects.filter(
+        Q(held_sources=None) | Q(held_sources__contains=[OuterRef("source_table")]),
         held_at__isnull=False,
         fingerprints__fingerprint=OuterRef("error_fingerprint"),
         fingerprints__version=OuterRef("error_fingerprint_version"),

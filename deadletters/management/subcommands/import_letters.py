@@ -36,7 +36,7 @@ def register(subparsers: Any) -> None:
 
 
 def handle_import(context: Context) -> int:
-    actor = log.authorize(context.user, permissions.TRIAGE)
+    log.authorize(context.user, permissions.TRIAGE, sources=())
     path = context.options.file
     try:
         connectors = [get_connector(name) for name in context.options.names]
@@ -53,6 +53,7 @@ def handle_import(context: Context) -> int:
         if not connectors:
             raise UsageError("No connector to import from is configured. Configure one, or pass --file.")
 
+    actor = log.authorize(context.user, permissions.TRIAGE, sources=[connector.name for connector in connectors])
     exit_code = SUCCESS
     for connector in connectors:
         log.record(actor=actor, action="import", after={"source": connector.name})

@@ -5,8 +5,9 @@ from typing import Any
 
 from django.template.defaultfilters import pluralize
 
-from deadletters.audit.log import authorize
+from deadletters.audit.log import authorize, authorize_selection
 from deadletters.core import permissions
+from deadletters.core.rights import describe_sources, get_allowed_sources
 from deadletters.letters.queries import listing
 from deadletters.letters.services.purge import MAX_PURGED, PurgeResult, purge_letters, purge_selection, select_for_purge
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
@@ -15,6 +16,7 @@ from deadletters.management.subcommands.options import (
     add_selection_options,
     get_selection_filter,
 )
+from deadletters.models import DeadLetter
 
 COUNT_CAP = 1_000_000
 """Maximum number of letters counted for the confirmation prompt."""
@@ -30,24 +32,33 @@ def register(subparsers: Any) -> None:
 
 def handle_purge(context: Context) -> int:
     """Purge with one transaction per batch, and report each letter that could not be purged."""
-    authorize(context.user, permissions.PURGE)
+    authorize(context.user, permissions.PURGE, sources=())
     options = context.options
     filters = get_selection_filter(options)
     arguments = {"user": context.user, "reason": options.comment, "unblock_streams": options.unblock_streams}
+    selection = [DeadLetter.objects.filter(pk__in=options.ids)] if filters is None else select_for_purge(filters)
+    authorize_selection(context.user, permissions.PURGE, *selection)
+    sources = get_allowed_sources(context.user, permissions.PURGE)
+    left_out = [] if sources.is_all else [letters.exclude(sources.as_filter()) for letters in selection]
     # Both iterators are lazy: nothing is deleted before the user confirms.
     results: Iterator[PurgeResult]
     if filters is None:
-        count = len(options.ids)
-        batches = (options.ids[start : start + MAX_PURGED] for start in range(0, count, MAX_PURGED))
+        refused = {pk for letters in left_out for pk in letters.values_list("pk", flat=True)}
+        ids = [pk for pk in options.ids if pk not in refused]
+        count = len(ids)
+        batches = (ids[start : start + MAX_PURGED] for start in range(0, count, MAX_PURGED))
         results = (purge_letters(dead_letter_ids=batch, **arguments) for batch in batches)
     else:
-        selection = select_for_purge(filters)
-        count = listing.count_capped(selection, COUNT_CAP)
+        count = listing.count_capped([letters.filter(sources.as_filter()) for letters in selection], COUNT_CAP)
         results = purge_selection(selection, **arguments)
         context.write_message(filters.describe())
+    skipped = listing.count_capped(left_out, COUNT_CAP) if left_out else 0
+    if skipped:
+        limit = describe_sources(sources.names or ())
+        context.write_message(f"Leaving out {skipped:,}, because your permission is limited to: {limit}.")
     context.confirm(f"Permanently delete {count:,} dead letter{pluralize(count)}?")
 
-    purged = skipped = 0
+    purged = 0
     for result in results:
         purged += result.purged
         skipped += len(result.skipped)

@@ -9,8 +9,9 @@ from django.core.management.base import CommandError
 from django.db import transaction
 from django.template.defaultfilters import pluralize
 
-from deadletters.audit.log import authorize
+from deadletters.audit.log import authorize, authorize_letter
 from deadletters.core import permissions
+from deadletters.core.rights import SourceDenied, explain_refusal
 from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.services import recover
@@ -36,6 +37,7 @@ from deadletters.management.subcommands.options import (
 from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
 from deadletters.models import DeadLetter, RecoveryRun, RunState
+from deadletters.models.reasons import ItemReason
 from deadletters.parsing.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan
@@ -88,7 +90,7 @@ def handle_recover(context: Context) -> int:
 
 def _recover_letter(context: Context, letter_id: UUID) -> int:
     if context.options.edited_file:
-        authorize(context.user, ACTIONS["recover"].permission)  # Before the edit is saved.
+        authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)  # Before the edit is saved.
         draft = get_draft(dead_letter_id=letter_id, user=context.user)
         # Otherwise `recover` refuses below, and the same command must work once the flag is added.
         if context.options.acknowledge_warnings or not DeadLetter.objects.only("pk").get(pk=letter_id).get_warnings():
@@ -119,7 +121,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
     patch = Patch(read_file(options.patch_file)) if options.patch_file else None
     # Fail before creating a run that could not be started.
     if patch:
-        authorize(context.user, permissions.EDIT_PAYLOAD)
+        authorize(context.user, permissions.EDIT_PAYLOAD, sources=())
     if not (options.yes or options.dry_run or sys.stdin.isatty()):
         raise UsageError(f"{scope.describe()}: pass --yes to confirm the recovery.")
 
@@ -131,6 +133,9 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
 
     context.write_message("\n".join(_format_preview(run, plan)))
     if patch:
+        if refusal := explain_refusal(context.user, permissions.EDIT_PAYLOAD, run.sources):
+            services.stop(user=context.user, run_id=run_id, reason="not permitted to edit")
+            raise SourceDenied(refusal)
         context.write_message("\n".join(_format_dry_run(patching.dry_run(run, patch))))
     if options.dry_run:
         services.stop(user=context.user, run_id=run_id, reason="dry run")
@@ -165,8 +170,11 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
 
 def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     preview = build_preview(run.run_id)
-    count = run.snapshot_size or 0
+    left_out = run.items.filter(reason=ItemReason.NOT_PERMITTED).count()
+    count = (run.snapshot_size or 0) - left_out
     yield f"{run.scope_label}: {count:,} letter{pluralize(count)} in run {run.run_id}"
+    if left_out:
+        yield f"  Left out, because your permission does not cover their sources: {left_out:,}"
     for breakdown in (preview.sources, preview.types, preview.targets):
         if breakdown is not None and breakdown.rows:
             shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)

@@ -8,6 +8,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 
+from deadletters.core.rights import SourceDenied
 from deadletters.filters import DISPOSITIONS
 from deadletters.groups.services import change_group
 from deadletters.letters import services
@@ -66,6 +67,8 @@ def handle_action(context: Context, *, action: str) -> int:
             success, message = True, "updated" if changed else "unchanged"
         except ValidationError as exc:
             success, message = False, _describe_error(exc)
+        except SourceDenied as exc:
+            success, message = False, str(exc)
         except DeadLetter.DoesNotExist:
             success, message = False, "not found"
         result = {"dead_letter_id": str(letter_id), "success": success, "message": message}

@@ -49,7 +49,7 @@ def get_blocking_letters(streams: Sequence[BlockedStream]) -> Mapping[UUID, Dead
     """Return the letters that block the streams, by id. Deleted letters are omitted."""
     columns = ("dead_letter_id", "message_type", "error_line", "dead_lettered_at", "recovery_status", "source_id")
     ids = {stream.held_by for stream in streams}
-    return {letter.pk: letter for letter in DeadLetter.objects.filter(pk__in=ids).only(*columns)}
+    return {letter.pk: letter for letter in DeadLetter.objects.filter(pk__in=ids).only("source_table", *columns)}
 
 
 def count_waiting(streams: Sequence[BlockedStream]) -> Mapping[BlockedStream, int]:

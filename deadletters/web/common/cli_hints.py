@@ -6,11 +6,13 @@ from collections.abc import Sequence
 from django.http import HttpRequest
 
 from deadletters.core import permissions
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import LetterFilter
 from deadletters.filters.base import ListFilter
+from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.letters.actions import ACTIONS, get_buttons
 from deadletters.letters.services import edit
-from deadletters.models import DeadLetter, FailureGroup, RecoveryRun, RunState
+from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.recovery.queries import runs
 
 PLACEHOLDER = "…"
@@ -62,7 +64,7 @@ def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
         del by_action["edit"]
     commands = [build_command("show", letter_id)]
     for name, action_commands in by_action.items():
-        if request.user.has_perm(ACTIONS[name].permission) and ACTIONS[name].applies_to(letter):
+        if ACTIONS[name].is_permitted(request.user, letter) and ACTIONS[name].applies_to(letter):
             commands += action_commands
     return commands
 
@@ -77,10 +79,11 @@ def for_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:
     return commands
 
 
-def for_group(request: HttpRequest, group: FailureGroup, source: str = "") -> Sequence[str]:
+def for_group(request: HttpRequest, row: GroupRow, source: str = "") -> Sequence[str]:
     """Return the commands for a group, and for its letters from one source or from all."""
+    group = row.group
     commands = list(for_list(request, LetterFilter(group=str(group.group_id), source=source)))
-    if request.user.has_perm(permissions.TRIAGE):
+    if get_allowed_sources(request.user, permissions.TRIAGE).covers(row.all_sources.sources):
         commands.append(build_command("triage", group=group.group_id, owner=PLACEHOLDER, comment=PLACEHOLDER))
         commands.append(build_command("note", group=group.group_id, text=PLACEHOLDER))
     return commands
@@ -89,7 +92,7 @@ def for_group(request: HttpRequest, group: FailureGroup, source: str = "") -> Se
 def for_run(request: HttpRequest, run: RecoveryRun) -> Sequence[str]:
     """Return the commands that apply to a recovery run in its current state."""
     commands = [build_command("runs show", run.run_id), build_command("runs items", run.run_id, state="failed_again")]
-    if not request.user.has_perm(permissions.RECOVER) or run.stop_reason:
+    if not get_allowed_sources(request.user, permissions.RECOVER).covers(run.sources) or run.stop_reason:
         return commands
     if run.state == RunState.READY and run.starts_at is None:
         commands.append(build_command("runs start", run.run_id, count=runs.count_waiting(run.run_id)))

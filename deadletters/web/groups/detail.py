@@ -6,6 +6,7 @@ from uuid import UUID
 
 from django.contrib import messages
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.forms import HiddenInput
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -15,12 +16,15 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
+from deadletters.groups.services import may_end
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.letters.queries.rows import with_subjects
-from deadletters.models import FailureGroup
+from deadletters.letters.services.notes import select_group_letters
+from deadletters.models import FailureGroup, GroupState
 from deadletters.recovery.queries.runs import list_group_runs
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
@@ -132,7 +136,8 @@ def _get_header_context(
     source_filter = get_source_filter(request)
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
     forms: dict[str, GroupActionForm] = {}
-    if request.user.has_perm(permissions.TRIAGE):
+    allowed = get_allowed_sources(request.user, permissions.TRIAGE)
+    if allowed.covers(row.all_sources.sources):
         names = (
             "assign",
             "unmute" if group.is_muted(now) else "mute",
@@ -144,8 +149,18 @@ def _get_header_context(
         forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
         if "resolve" in forms:
             forms["resolve"].initial["open_count"] = row.open_in_all_sources
+            if not get_allowed_sources(request.user, permissions.RECOVER).covers(row.all_sources.sources):
+                forms["resolve"].fields["fixed_in_generation"].widget = HiddenInput()
         if rejected_form:
             forms[rejected_form.name] = rejected_form
+    elif allowed:
+        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release"))
+        forms = {form.name: form for form in endings if may_end(request.user, group, form.get_changes())}
+    decisions = (
+        (_("Held only for"), group.is_held and group.held_sources),
+        (_("Muted only for"), group.is_muted(now) and group.muted_sources),
+        (_("Fixed only for"), group.state == GroupState.FIXED and group.fixed_sources),
+    )
     return {
         "group": group,
         "row": row,
@@ -154,6 +169,7 @@ def _get_header_context(
         "source": source_filter.source,
         "action": add_source(reverse("deadletters:group_triage", args=[group.pk]), source_filter),
         "now": now,
+        "limited_decisions": [(label, sources) for label, sources in decisions if sources],
     }
 
 
@@ -162,7 +178,8 @@ def _get_notes_context(request: HttpRequest, group: FailureGroup) -> dict[str, A
         "notes": lookup.get_notes(group),
         "note_url": add_source(reverse("deadletters:group_add_note", args=[group.pk]), get_source_filter(request)),
         "note_key": group.pk,
-        "can_triage": request.user.has_perm(permissions.TRIAGE),
+        "can_triage": request.user.has_perm(permissions.TRIAGE)
+        and not explain_selection_refusal(request.user, permissions.TRIAGE, select_group_letters(group.pk)),
         "max_note": services.MAX_NOTE,
         "now": timezone.now(),
     }
@@ -205,7 +222,7 @@ def _render_page(
         "recovery_summaries": recovery_history.summarize_recoveries(recoveries),
         "timeline": timeline.for_group(group.pk),
         "audit_query": AuditFilter(group=str(group.pk)).query(),
-        "commands": cli_hints.for_group(request, group, header["source"]),
+        "commands": cli_hints.for_group(request, header["row"], header["source"]),
         **extra_context,
     }
     return render(request, "deadletters/groups/detail.html", context, status=status)

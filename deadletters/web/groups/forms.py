@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.core import dates, permissions
+from deadletters.core import dates
 from deadletters.core.fields import ReasonField
 from deadletters.core.labels import group_title
 from deadletters.filters import SIZES
@@ -180,11 +180,6 @@ class ResolveForm(GroupActionForm):
         label=_("Fixed in build (optional)"),
         help_text=_("Open letters are retried when this build is deployed. Without a build, they stay open."),
     )
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        if not self.user.has_perm(permissions.RECOVER):
-            self.fields["fixed_in_generation"].widget = forms.HiddenInput()
 
     def get_changes(self) -> Mapping[str, object]:
         build = self.cleaned_data["fixed_in_generation"]

@@ -138,6 +138,7 @@ def merge(request: HttpRequest) -> HttpResponse:
     """Ask which of the groups in `ids` to keep, then merge the others into it."""
     group_ids = [UUID(text) for text in _HEX_ID.findall(request.GET.get("ids", ""))]
     groups = list(FailureGroup.objects.filter(pk__in=group_ids).order_by("-letters", "pk"))
+    services.authorize_groups(request.user, permissions.TRIAGE, [group.pk for group in groups])
     form = MergeForm(request.POST if request.method == "POST" else None, groups=groups)
     is_valid = form.is_valid()
     selection = form.cleaned_data.get("groups", []) if form.is_bound else []

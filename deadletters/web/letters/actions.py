@@ -27,7 +27,13 @@ from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
-from deadletters.web.letters.detail import get_letter_or_404, get_notes_context, redirect_to_letter, render_letter
+from deadletters.web.letters.detail import (
+    get_letter_or_404,
+    get_notes_context,
+    get_permitted_letter,
+    redirect_to_letter,
+    render_letter,
+)
 
 RECOVER_MESSAGES = {
     RecoverResult.SENT: gettext_lazy("Sent back to its queue. The letter is Recovered once its success is confirmed."),
@@ -48,7 +54,7 @@ RECOVER_MESSAGES = {
 @require_POST
 def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue, or return 409 with the reason and any changes."""
-    letter = get_letter_or_404(dead_letter_id, lock=True)
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
     form = RecoverForm(letter, request.POST)
     # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
     if form.is_valid() if form.action.get_blocking_status(letter) else form.is_valid_and_current():
@@ -68,7 +74,7 @@ def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpRe
     action = TRIAGE_ACTIONS.get(name or request.POST.get("decision", ""))
     if action is None:
         return invalid_request(request, _("Unknown action. Reload the page and try again."))
-    authorize(request.user, action.permission)
+    authorize(request.user, action.permission, sources=[letter.source_table])
     form = TriageActionForm(letter, action, request.POST)
     if form.is_valid_and_current():
         changes = {field: form.cleaned_data[field] for field in action.fields}

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from http import HTTPStatus
+from typing import Any
 
 from django import forms
 from django.contrib import messages
@@ -15,10 +16,11 @@ from django.utils import timezone, translation
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_http_methods, require_POST
 
-from deadletters.audit.log import authorize
+from deadletters.audit.log import authorize_selection
 from deadletters.core.exceptions import error_message
 from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.core.labels import letter_count
+from deadletters.core.rights import explain_refusal, get_allowed_sources
 from deadletters.filters import AuditFilter
 from deadletters.filters.selection import Matching
 from deadletters.groups.queries.filter_objects import get_filter_objects
@@ -71,6 +73,16 @@ class SelectionForm(forms.Form):
         if isinstance(scope, Matching):
             scope = Matching(filters=scope.filters.frozen_at(min(self.cleaned_data["requested_at"], now)))
         self.ids = bulk.resolve_selection(scope, now=now)
+
+    def authorize(self, user: Any) -> None:
+        """Keep in `permitted_ids` the letters on which the user may act. Raise `PermissionDenied` if there are none."""
+        permission = self.cleaned_data["action"].permission
+        letters = DeadLetter.objects.filter(pk__in=self.ids)
+        authorize_selection(user, permission, letters)
+        allowed = get_allowed_sources(user, permission)
+        refused = {} if allowed.is_all else dict(letters.exclude(allowed.as_filter()).values_list("pk", "source_table"))
+        self.permitted_ids = [pk for pk in self.ids if pk not in refused]
+        self.left_out, self.refusal = len(refused), explain_refusal(user, permission, refused.values())
 
 
 class ConfirmationForm(ActionForm):
@@ -125,7 +137,7 @@ def confirm(request: HttpRequest) -> HttpResponse:
     if not selection.is_valid():
         return _invalid_selection(request, selection)
     action = selection.cleaned_data["action"]
-    authorize(request.user, action.permission)
+    selection.authorize(request.user)
     letters = _get_letters(selection)
     form = ConfirmationForm(action=action, letters=letters)
     return _render_confirmation(request, selection, form, letters)
@@ -139,7 +151,7 @@ def apply(request: HttpRequest) -> HttpResponse:
     if not selection.is_valid():
         return _invalid_selection(request, selection)
     action = selection.cleaned_data["action"]
-    authorize(request.user, action.permission)
+    selection.authorize(request.user)
     # The locks keep the letters unchanged between the comparison and the update.
     letters = _get_letters(selection, lock=True)
     form = ConfirmationForm(request.POST, action=action, letters=letters)
@@ -168,7 +180,7 @@ def apply(request: HttpRequest) -> HttpResponse:
 
 
 def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
-    letters = DeadLetter.objects.filter(pk__in=selection.ids).order_by("pk")
+    letters = DeadLetter.objects.filter(pk__in=selection.permitted_ids).order_by("pk")
     return list((letters.locked() if lock else letters).only(*STATE_COLUMNS, *TRIAGE_COLUMNS))
 
 
@@ -192,7 +204,7 @@ def _render_confirmation(
         "total": len(letters),
         "skipped": len(letters) - form.applicable,
         "statuses": dict(Counter(letter.recovery_status for letter in letters)),
-        "rows": get_newest_rows(selection.ids, SAMPLE_SIZE),
+        "rows": get_newest_rows(selection.permitted_ids, SAMPLE_SIZE),
         "now": timezone.now(),
         "cancel_url": _get_return_url(selection),
     }

@@ -13,13 +13,14 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.labels import display_name
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
-from deadletters.letters.actions import ACTIONS, get_buttons
+from deadletters.letters.actions import ACTIONS, Action, get_buttons
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
 from deadletters.letters.services.edit import get_edit_restriction
@@ -71,6 +72,13 @@ def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     return render_letter(request, letter)
 
 
+def get_permitted_letter(request: HttpRequest, dead_letter_id: UUID, action: Action) -> DeadLetter:
+    """Return a letter on which the user may perform an action. In a POST request, it is locked."""
+    letter = get_letter_or_404(dead_letter_id, lock=request.method == "POST")
+    authorize(request.user, action.permission, sources=[letter.source_table])
+    return letter
+
+
 def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     """Return a letter. With `lock`, it cannot change until the request ends."""
     try:
@@ -120,7 +128,7 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
         "max_note": services.MAX_NOTE,
-        "can_triage": request.user.has_perm(ACTIONS["note"].permission),
+        "can_triage": ACTIONS["note"].is_permitted(request.user, letter),
         "now": timezone.now(),
     }
 
@@ -182,7 +190,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
 def _get_triage_forms(request: HttpRequest, letter: DeadLetter, now: datetime) -> dict[str, TriageActionForm]:
     forms = {}
     for action in get_buttons(letter):
-        if request.user.has_perm(action.permission):
+        if action.is_permitted(request.user, letter):
             form = forms[action.name] = TriageActionForm(letter, action)
             form.initial["owner"] = letter.owner or request.user.get_username()
             if letter.muted_until and letter.muted_until <= now:

@@ -26,7 +26,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.action_forms import EditForm, PurgeForm, RestoreForm
 from deadletters.web.letters.actions import describe_recovery
-from deadletters.web.letters.detail import get_letter_or_404
+from deadletters.web.letters.detail import get_letter_or_404, get_permitted_letter
 
 MAX_EDITED_BYTES = 256 * 1024
 """The largest payload that is edited or compared in the browser. The `edit` command accepts larger ones."""
@@ -38,7 +38,7 @@ MAX_EDITED_BYTES = 256 * 1024
 def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Edit a payload. The first POST shows the diff; a second POST with the same text saves it."""
     is_post = request.method == "POST"
-    letter = get_letter_or_404(dead_letter_id, lock=is_post)
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"])
     form = EditForm(letter, request.POST if is_post else None)
     is_valid = is_post and form.is_valid_and_current()
     context: dict[str, Any] = {"letter": letter, "form": form}
@@ -63,7 +63,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if is_valid:
         text, step = form.cleaned_data["payload"], request.POST.get("step")
         if step == "recover":
-            authorize(request.user, ACTIONS["recover"].permission)
+            authorize(request.user, ACTIONS["recover"].permission, sources=[letter.source_table])
         change = {"dead_letter_id": letter.pk, "text": text, "user": request.user, "row_version": letter.row_version}
         try:
             context["preview"] = editing.preview(**change, max_bytes=MAX_EDITED_BYTES)
@@ -97,7 +97,7 @@ def version(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
 @require_POST
 def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResponse:
     """Make a copy of an earlier version the current payload."""
-    letter = get_letter_or_404(dead_letter_id, lock=True)
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"])
     form = RestoreForm(letter, request.POST)
     if form.is_valid_and_current():
         try:
@@ -125,7 +125,7 @@ def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
 def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Confirm and perform the permanent deletion of a letter. Returns 409 if it changed or must be kept."""
     is_post = request.method == "POST"
-    letter = get_letter_or_404(dead_letter_id, lock=is_post)
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["purge"])
     form = PurgeForm(letter, request.POST if is_post else None)
     if is_post and form.is_valid_and_current():
         result = services.purge_letters(
@@ -158,7 +158,7 @@ def _render_version(
     if not 1 <= other <= latest:
         other = number - 1 if number > 1 else 2
     old, new = sorted((number, other))
-    can_edit = request.user.has_perm(ACTIONS["edit"].permission) and not editing.get_edit_restriction(letter)
+    can_edit = ACTIONS["edit"].is_permitted(request.user, letter) and not editing.get_edit_restriction(letter)
     context = {
         "letter": letter,
         "number": number,

@@ -16,8 +16,8 @@ from deadletters.web.common.params import allow_params
 from deadletters.web.letters.action_forms import RevealForm
 from deadletters.web.letters.detail import (
     LIST_PARAM,
-    get_letter_or_404,
     get_list_query,
+    get_permitted_letter,
     get_reveal_choices,
     redirect_to_letter,
 )
@@ -30,7 +30,7 @@ def reveal(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Show one masked value in the response to an audited POST. A GET redirects to the letter."""
     if request.method != "POST":
         return redirect_to_letter(request, dead_letter_id)
-    letter = get_letter_or_404(dead_letter_id, lock=True)
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["reveal"])
     form = RevealForm(request.POST, choices=get_reveal_choices(letter, format_json(letter.envelope, "event_data")))
     revealed = None
     if form.is_valid():

@@ -16,6 +16,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import LetterFilter
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
@@ -71,7 +72,7 @@ def poll_row(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
 
 def can_act(user: Any) -> bool:
     """Return True if a user may apply any action to rows of the list."""
-    return any(map(user.has_perm, [ACTIONS["recover"].permission, *TRIAGE_PERMISSIONS]))
+    return any(get_allowed_sources(user, name) for name in (ACTIONS["recover"].permission, *TRIAGE_PERMISSIONS))
 
 
 def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_version: int) -> tuple[str, bool]:

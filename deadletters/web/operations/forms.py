@@ -1,10 +1,13 @@
 """Forms for actions on queues, streams, destinations and queued messages."""
 
+from typing import Any
+
 from django import forms
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.fields import LocalDateTimeField, ReasonField
-from deadletters.operations.pauses import MAX_LANE_LENGTH
+from deadletters.core.rights import AllowedSources
+from deadletters.operations.pauses import MAX_LANE_LENGTH, get_affected_sources
 from deadletters.web.common.forms import ActionForm
 from queues.models import PauseKind, Source
 
@@ -33,6 +36,15 @@ class PauseForm(ActionForm):
     )
     until = LocalDateTimeField(label=_("Resume at"), help_text=_("Leave blank to resume manually."), required=False)
     reason = ReasonField()
+
+    def limit_scopes(self, allowed: AllowedSources) -> None:
+        """Offer only the scopes that the user may pause. The service decides about a destination by its name."""
+        field: Any = self.fields["scope"]
+        field.choices = [
+            (value, label)
+            for value, (source, kind, label) in PAUSE_SCOPES.items()
+            if (allowed if kind == PauseKind.DESTINATION else allowed.covers(get_affected_sources(source, "")))
+        ]
 
     def clean(self) -> None:
         if not {"scope", "value"} <= self.cleaned_data.keys():

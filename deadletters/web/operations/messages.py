@@ -19,9 +19,11 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.digests import get_digest
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import SOURCES, InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter
 from deadletters.letters.queries import timeline
 from deadletters.operations import services
+from deadletters.operations.pauses import get_affected_sources
 from deadletters.operations.queries.detail import find_letter_id, get_message
 from deadletters.operations.queries.messages import get_page
 from deadletters.web.common.decorators import require_permission
@@ -160,13 +162,15 @@ def _render_message(
             return HttpResponse(status=HTTPStatus.NO_CONTENT)
         initial = {"digest": message.digest}
         forms = {action: form_class(initial=initial, auto_id=f"{action}_%s") for action, form_class in FORMS.items()}
+        sources = get_affected_sources(SOURCES[source], message.destination or None)
         context |= {
+            "affected_sources": sources,
             "detail": details,
             "message": message,
             "version": version,
             "forms": {**forms, **(bound_forms or {})},
-            "can_recover": request.user.has_perm(permissions.RECOVER),
-            "can_triage": request.user.has_perm(permissions.TRIAGE),
+            "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(sources),
+            "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(sources),
             "now": details.now,
         }
     template = "_message.html" if is_poll else "message.html"

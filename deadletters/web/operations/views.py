@@ -16,6 +16,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused
+from deadletters.core.rights import get_allowed_sources
 from deadletters.core.sections import load_section
 from deadletters.filters import StreamFilter
 from deadletters.operations import pauses, services
@@ -96,6 +97,7 @@ def _render_overview(
         cards.append(
             {
                 "source": source,
+                "affected_sources": pauses.get_affected_sources(source, ""),
                 "depth": section,
                 "total": section.value.total(total) if section.value else total,
                 "pause": active_pauses.value.by_source.get(source) if active_pauses.value else None,
@@ -103,6 +105,8 @@ def _render_overview(
         )
     all_workers = load_section("workers", workers.get_workers)
     unhandled = load_section("unhandled types", lambda: workers.get_unhandled_lanes(all_workers.value or (), now=now))
+    form = form or PauseForm()
+    form.limit_scopes(get_allowed_sources(request.user, permissions.TRIAGE))
     context = {
         "cards": cards,
         "totals": totals,
@@ -111,7 +115,7 @@ def _render_overview(
         "has_live_worker": any(worker.is_alive for worker in all_workers.value or ()),
         "unhandled": unhandled,
         "unreachable": load_section("unreachable destinations", streams.get_unreachable_destinations),
-        "form": form or PauseForm(),
+        "form": form,
         "conflict": conflict,
     }
     return _render(request, "overview.html", context, status)

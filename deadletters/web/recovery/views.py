@@ -15,8 +15,10 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 from django_htmx.http import HttpResponseClientRedirect
 
+from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field, error_message
+from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, get_scope_fingerprint, parse_scope
 from deadletters.groups.queries import filter_objects, lookup
@@ -169,6 +171,7 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Preview, save or remove the JSON Patch of a run that has not started. The `step` button says which."""
     run = get_object_or_404(RecoveryRun, pk=run_id)
+    authorize(request.user, permissions.EDIT_PAYLOAD, sources=run.sources)
     if not run.awaits_start:
         return _render_state_conflict(request, run) if request.method == "POST" else redirect(run)
 
@@ -263,8 +266,8 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         "timeline": timeline.for_run(run),
         "audit_query": f"run={run.pk}",
         "commands": cli_hints.for_run(request, run),
-        "can_recover": request.user.has_perm(permissions.RECOVER),
-        "can_edit": request.user.has_perm(permissions.EDIT_PAYLOAD),
+        "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(run.sources),
+        "can_edit": get_allowed_sources(request.user, permissions.EDIT_PAYLOAD).covers(run.sources),
     }
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:
         context["reasons"] = runs.count_reasons(run.pk)

@@ -4,7 +4,7 @@ import pytest
 from django.urls import reverse
 
 from deadletters.core.labels import get_label
-from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, RecoveryPolicy
+from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SourceLimit
 from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEvent
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_user
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.django_db
 
 SETTINGS_MODELS = (AlertRule, RecoveryPolicy, SourcePause, LegalHold)
 TRIAGE_MODELS = (DeadLetter, FailureGroup)
-READ_ONLY_MODELS = [model for model in ADMIN_MODELS if model not in (*SETTINGS_MODELS, *TRIAGE_MODELS)]
+READ_ONLY_MODELS = [model for model in ADMIN_MODELS if model not in (*SETTINGS_MODELS, *TRIAGE_MODELS, SourceLimit)]
 ROLES = ("Viewers", "Operators", "Leads")
 
 

@@ -160,7 +160,7 @@ def test_team_manages_only_its_own_sources(signed_in, lea, token):
     for url in (get_url("source_add"), f"{PAGE}rotate", f"{PAGE}revoke", f"{PAGE}remove"):
         assert client.post(url, data).status_code == 403
     assert not select(client.get(PAGE), "main form")
-    assert select(client.post(get_url("source_add"), {"name": "shop"}), "#source-token")
+    assert client.post(get_url("source_add"), {"name": "shop"}).status_code == 403
 
 
 def test_command_manages_a_source():

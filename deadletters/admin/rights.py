@@ -1,0 +1,77 @@
+"""The admin for limiting the permissions of auth groups to sources."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from django import forms
+from django.contrib import admin
+from django.contrib.auth.models import Group
+from django.db.models import BLANK_CHOICE_DASH, Model
+from django.http import HttpRequest
+
+from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.forms import OptimisticLockForm
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.core.rights import describe_sources
+from deadletters.models import SourceCount, SourceLimit
+from queues.core.sources import BROKER, SOURCES
+
+MAX_OTHER_SOURCES = 200
+"""Choices for sources that only have letters, such as imported files and removed connectors."""
+
+
+class SourceLimitForm(OptimisticLockForm):
+    auth_group_id = forms.TypedChoiceField(
+        label="Auth group",
+        coerce=int,
+        choices=lambda: [*BLANK_CHOICE_DASH, *Group.objects.order_by("name").values_list("pk", "name")],
+        help_text="Members keep the permissions that they have directly or through other groups.",
+    )
+    sources = forms.MultipleChoiceField(
+        required=False,
+        widget=forms.CheckboxSelectMultiple,
+        help_text="The group's permissions apply only to these sources, or to none. Viewing is never limited.",
+    )
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        with_letters = SourceCount.objects.order_by("source_table").values_list("source_table", flat=True).distinct()
+        names = {*SOURCES, *load_all_connectors(), *with_letters[:MAX_OTHER_SOURCES], *self.instance.sources} - {BROKER}
+        field: Any = self.fields.get("sources")  # A read-only page has no fields.
+        if field:
+            field.choices = sorted(((name, describe_sources([name])) for name in names), key=lambda choice: choice[1])
+
+
+@admin.register(SourceLimit)
+class SourceLimitAdmin(AuditedAdmin):
+    """A page of its own, because a host project may have replaced the admin for auth groups."""
+
+    audit_name = "source_limit"
+    form = SourceLimitForm
+    actions = None  # Deleting a limit grants permissions, which the page for a single limit explains.
+    ordering = ("id",)
+    list_display = ("auth_group", "source_names")
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        # Moving a limit to another group would lift it from the first.
+        return ["auth_group", *super().get_fields(request, obj)[1:]] if obj else super().get_fields(request, obj)
+
+    def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
+        return ["auth_group", "auth_group_id"] if obj else []
+
+    def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        return super().has_view_permission(request, obj) or self.has_change_permission(request, obj)
+
+    def get_permissions(self, action: str) -> list[str]:
+        return ["auth.change_group"]
+
+    def apply_side_effects(self, before: SourceLimit | None, after: SourceLimit | None) -> Mapping[str, Any]:
+        return {"name": str(after or before)}
+
+    @admin.display(description="auth group")
+    def auth_group(self, limit: SourceLimit) -> str:
+        return str(limit)
+
+    @admin.display(description="sources")
+    def source_names(self, limit: SourceLimit) -> str:
+        return describe_sources(limit.sources)

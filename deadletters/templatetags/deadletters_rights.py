@@ -1,0 +1,53 @@
+"""Template tags that decide which actions to offer to a user whose permissions may be limited to sources."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from django import template
+
+from deadletters.core import rights
+from deadletters.filters import STATUSES, LetterFilter
+from deadletters.groups.queries.group_rows import GroupRow
+from deadletters.operations.pauses import get_affected_sources
+
+register = template.Library()
+
+register.filter("describe_sources", rights.describe_sources)
+
+
+@register.filter
+def sources_for(user: Any, permission: str) -> rights.AllowedSources:
+    return rights.get_allowed_sources(user, permission)
+
+
+@register.filter
+def covers(allowed: rights.AllowedSources, sources: Iterable[str] | None) -> bool:
+    return allowed.covers(sources)
+
+
+@register.filter
+def may_match(allowed: rights.AllowedSources, filters: LetterFilter) -> bool:
+    """Return False if the filter can select no letter of the allowed sources."""
+    return filters.source_table in allowed if filters.source_table else bool(allowed)
+
+
+@register.filter
+def affected_sources(source: str, destination: str | None) -> list[str] | None:
+    return get_affected_sources(source, destination)
+
+
+@register.simple_tag(takes_context=True)
+def count_permitted(context: template.Context, row: GroupRow, status: str, permission: str) -> int:
+    """Count the letters of a row that have a status, such as "open", and for which the user has a permission."""
+    allowed = rights.get_allowed_sources(context["request"].user, permission)
+    by_source = row.all_sources.by_source
+    sources = [row.source] if row.source else by_source
+    return sum(by_source.get(source, {}).get(STATUSES[status], 0) for source in sources if source in allowed)
+
+
+@register.inclusion_tag("deadletters/components/refusal.html", takes_context=True)
+def refusal(context: template.Context, sources: Iterable[str] | str | None, *permissions: str) -> dict[str, Any]:
+    """Say why the user's limits forbid actions on one source, on several, or on all (None), if they do."""
+    names = [sources] if isinstance(sources, str) else sources
+    refusals = (rights.explain_refusal(context["request"].user, permission, names) for permission in permissions)
+    return {"refusal": next(filter(None, refusals), "")}
