@@ -4,31 +4,17 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
-from uuid import UUID
 
 from django.db.models import Count
+from django.utils import timezone
 
-from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
-from deadletters.letters.queries.rows import LIST_FIELDS
+from deadletters.filters import LetterFilter
+from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, DeadLetterSubject
-from deadletters.models.letters import EARLIEST_TIME
 
 SAMPLE_SIZE = 200
 MAX_SUBJECTS_PER_LETTER = 20
 TOP_VALUES = 6
-
-# One index scan per fingerprint, so that a large group is never sorted.
-_NEWEST_LETTERS = f"""
-SELECT l.*
-  FROM (SELECT fingerprint, version FROM deadletters_group_fingerprints WHERE group_id = %(group_id)s
-         ORDER BY version DESC, fingerprint LIMIT %(max_fingerprints)s) f
- CROSS JOIN LATERAL (
-       SELECT {", ".join(LIST_FIELDS)}, stream_id, generation FROM wh_dead_letters
-        WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
-          AND (%(source)s::text IS NULL OR source_table = %(source)s AND dead_lettered_at >= '{EARLIEST_TIME}')
-        ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(limit)s) l
- ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT %(limit)s
-"""  # noqa: S608 - the column names are constants
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,10 +43,10 @@ class RecentLetters:
         return self.sample_size >= SAMPLE_SIZE
 
 
-def get_recent_letters(group_id: UUID, source: str | None = None) -> RecentLetters:
-    """Load and summarize the newest letters of a group, from one source or from all."""
-    params = {"group_id": group_id, "max_fingerprints": MAX_FINGERPRINTS, "limit": SAMPLE_SIZE, "source": source}
-    letters = list(DeadLetter.objects.raw(_NEWEST_LETTERS, params))
+def get_recent_letters(filters: LetterFilter) -> RecentLetters:
+    """Load and summarize the newest letters of a group, which `filters` can limit to one source."""
+    querysets = listing.get_querysets(filters, timezone.now())
+    letters = listing.fetch(querysets, None, SAMPLE_SIZE, "stream_id", "generation")
     destinations = Counter(filter(None, (letter.perspective_name or letter.destination for letter in letters)))
     subjects = (
         DeadLetterSubject.objects.filter(dead_letter__in=letters, position__lte=MAX_SUBJECTS_PER_LETTER)

@@ -66,7 +66,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         now: The reference time for relative dates such as "24h".
     """
     querysets, truncated = _scan(_apply_indexed_filters(filters, now), filters)
-    letters = _fetch(querysets, filters.after, filters.size + 1)
+    letters = fetch(querysets, filters.after, filters.size + 1)
     rows = with_subjects(letters[: filters.size])
 
     # Using a future-dated letter as the newest would hide every arrival until that date.
@@ -84,7 +84,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
 
 def get_rows(filters: LetterFilter, limit: int, *, now: datetime) -> Sequence[LetterRow]:
     """Return up to `limit` matching rows after the filter's cursor, newest first."""
-    return with_subjects(_fetch(get_querysets(filters, now), filters.after, limit))
+    return with_subjects(fetch(get_querysets(filters, now), filters.after, limit))
 
 
 def get_cursor(row: LetterRow) -> Cursor:
@@ -303,8 +303,11 @@ def _scan(
     return querysets, truncated
 
 
-def _fetch(querysets: Sequence[QuerySet[DeadLetter]], after: Cursor | None, limit: int) -> Sequence[DeadLetter]:
+def fetch(
+    querysets: Sequence[QuerySet[DeadLetter]], after: Cursor | None, limit: int, *fields: str
+) -> Sequence[DeadLetter]:
+    """Return the newest letters after a cursor, with the list's columns and `fields` loaded."""
     first, *others = (
-        letters.filter(older_than(after)).order_by(*ORDER).only(*LIST_FIELDS)[:limit] for letters in querysets
+        letters.filter(older_than(after)).order_by(*ORDER).only(*LIST_FIELDS, *fields)[:limit] for letters in querysets
     )
     return list(first.union(*others, all=True).order_by(*ORDER)[:limit] if others else first)

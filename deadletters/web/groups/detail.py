@@ -197,8 +197,9 @@ def _render_page(
     header = _get_header_context(request, group, rejected_form)
     source, last_seen_at = header["filters"].source_table, header["row"].last_seen_at
     span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), last_seen_at or now, now=now)
-    newest = recent.get_recent_letters(group.pk, source)
-    whole_group = recent.get_recent_letters(group.pk) if source else newest  # A run is not counted by source.
+    newest = recent.get_recent_letters(header["filters"])
+    # Past recoveries cover all sources, because a run is not counted by source.
+    whole_group = recent.get_recent_letters(LetterFilter(group=str(group.pk))) if source else newest
     sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
     runs = list_group_runs(group.pk)
     recoveries = [

@@ -56,11 +56,12 @@ def explain_page(filters):
         (LetterFilter(after=Cursor(at=NOON - timedelta(hours=1), id=listing.UUID(int=5))), "wh_dead_letters_newest"),
         (LetterFilter(status="open"), "wh_dead_letters_by_status"),
         (LetterFilter(reason="validation_error"), "wh_dead_letters_by_reason"),
+        (LetterFilter(source="billing"), "wh_dead_letters_by_source"),
         (LetterFilter(type="type.7"), "wh_dead_letters_by_type"),
         (LetterFilter(subject="order:42"), "deadletters_subjects_key"),
         (LetterFilter(q="0192f0c0-1111-7000-8000-00000000aaaa"), "wh_dead_letters_one_per_message"),
     ],
-    ids=["newest", "a later page", "state", "reason", "type", "subject", "id"],
+    ids=["newest", "a later page", "state", "reason", "source", "type", "subject", "id"],
 )
 def test_page_query_uses_an_index(letters, filters, index):
     plan = explain_page(filters)
@@ -108,7 +109,7 @@ def test_group_page_query_needs_no_sort(grouped):
     ("run_query", "index"),
     [
         (
-            lambda: recent.get_recent_letters(FailureGroup.objects.values_list("pk", flat=True)[0]),
+            lambda: recent.get_recent_letters(LetterFilter(group=str(FailureGroup.objects.first().pk))),
             "wh_dead_letters_by_group",
         ),
         (lambda: subject_detail.get_letter_page("order", "x", None), "deadletters_subjects_key"),
