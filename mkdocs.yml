@@ -62,6 +62,7 @@ nav:
           - how-to/testing.md
       - Connect existing systems:
           - how-to/services.md
+          - how-to/other-languages.md
           - how-to/celery.md
           - how-to/rabbitmq.md
           - how-to/sqs.md
@@ -87,6 +88,7 @@ nav:
           - how-to/translate.md
   - Reference:
       - reference/api.md
+      - reference/protocol.md
       - reference/settings.md
       - reference/commands.md
       - reference/checks.md

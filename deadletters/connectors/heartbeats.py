@@ -5,14 +5,14 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import Case, F, Q, When
+from django.db.models import Case, F, When
 from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.connectors.records import MAX_WARNINGS
 from deadletters.connectors.storage import MAX_BUILD_LENGTH
 from deadletters.models import SourceWorker
-from deadletters.models.sources import WORKER_TIMEOUT
+from deadletters.models.sources import IS_LIVE, WORKER_TIMEOUT
 from queues.core.redaction import mask_and_truncate, mask_tokens
 
 MAX_WORKERS = 1_000
@@ -57,7 +57,6 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
         [SourceWorker(source=source, worker_id=worker_id, **values)], ignore_conflicts=True
     )
     # Live workers are kept first, and then those that have lost records, which must stay visible.
-    is_live = Q(is_stopped=False, last_seen_at__gt=Now() - WORKER_TIMEOUT)
-    ranked = workers.order_by(Case(When(is_live, then=0), When(dropped__gt=0, then=1), default=2), "-last_seen_at")
+    ranked = workers.order_by(Case(When(IS_LIVE, then=0), When(dropped__gt=0, then=1), default=2), "-last_seen_at")
     if surplus := list(ranked.values_list("pk", flat=True)[MAX_WORKERS:]):
         workers.filter(pk__in=surplus).exclude(worker_id=worker_id).delete()

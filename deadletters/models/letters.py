@@ -10,6 +10,7 @@ from django.db.models.functions import Left, Now
 from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
 
+from deadletters.models.sources import RemoteSource
 from queues.models import Source
 from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
 
@@ -295,6 +296,10 @@ class DeadLetter(models.Model):
         if self.origin is None or self.destination is not None:
             return ""
         return self.origin.get("unrecoverable_reason") or gettext("Its source did not record a destination.")
+
+    def has_remote_source(self) -> bool:
+        """Return True if the workers of its source claim its recoveries over HTTP."""
+        return self.origin is not None and RemoteSource.objects.filter(name=self.source_table).exists()
 
     def get_warnings(self) -> list[str]:
         """Query the sentences that an operator must read before recovering the letter. Not masked."""

@@ -47,6 +47,10 @@ _RISK_LABELS = {
         gettext_noop("No running worker has a handler"),
         gettext_noop("They will be dead-lettered again unless a handler is deployed."),
     ),
+    "unclaimed": (
+        gettext_noop("No worker of the source consumes their queue"),
+        gettext_noop("The messages will wait for such a worker, until they time out."),
+    ),
     "paused": (gettext_noop("Paused"), gettext_noop("The messages will wait for their queue to be resumed.")),
     "unreachable": (
         gettext_noop("Destination unreachable"),
@@ -148,6 +152,7 @@ def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -
         "warnings": risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
         "paused": _load(risks.find_paused, type_counts, now),
         "unreachable": _load(risks.find_unreachable, type_counts),
+        "unclaimed": _load(risks.find_unclaimed, type_counts),
     }
     workers = _load(risks.get_live_workers)
     if workers is None:

@@ -106,8 +106,11 @@ END $$;
 
 -- Ends the recovery of locked letters that have no queued message. They are held for an operator, or given up if
 -- an operator asked for that. Returns their number.
-CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost')
-RETURNS integer LANGUAGE sql AS $$
+--
+-- p_unsent: letters whose message has certainly not left the outbox.
+CREATE FUNCTION deadletters_hold_timed_out(
+    p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost', p_unsent uuid[] DEFAULT '{}'
+) RETURNS integer LANGUAGE sql AS $$
     UPDATE wh_dead_letters
        SET recovery_status = {{RecoveryStatus.HELD}}, row_version = row_version + 1
      WHERE dead_letter_id = ANY (p_letters);
@@ -115,7 +118,7 @@ RETURNS integer LANGUAGE sql AS $$
     UPDATE deadletters_recovery_tokens SET sent_at = p_now
      WHERE id = ANY (ARRAY(
            SELECT t.id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle + 1) t
-            WHERE l.dead_letter_id = ANY (p_letters) AND l.origin IS NOT NULL));
+            WHERE l.dead_letter_id = ANY (p_letters) AND l.dead_letter_id <> ALL (p_unsent) AND l.origin IS NOT NULL));
     SELECT deadletters_apply_policies(p_letters, p_now);
     SELECT deadletters_record_timeouts(p_letters, p_reason, p_now);
     SELECT cardinality(p_letters);
@@ -140,8 +143,13 @@ DECLARE
            AND NOT EXISTS (SELECT FROM deadletters_recovery_items i
                             WHERE i.item_id = l.current_item_id AND (i.state = 'sent' OR i.ended_at >= v_cutoff))
          LIMIT p_limit FOR UPDATE SKIP LOCKED);
+    -- No worker of a remote source has or has lost these messages.
+    v_unsent uuid[] := ARRAY(
+        SELECT w.dead_letter_id FROM wh_outbox w
+         WHERE w.dead_letter_id = ANY (v_letters) AND w.processed_at IS NULL AND w.lease_token IS NULL AND w.attempts = 0
+           AND starts_with(w.destination, '{{remote_prefix}}'));
 BEGIN
-    RETURN deadletters_hold_timed_out(deadletters_withdraw(v_letters, p_now), p_now);
+    RETURN deadletters_hold_timed_out(deadletters_withdraw(v_letters, p_now), p_now, p_unsent => v_unsent);
 END $$;
 
 -- Times out up to p_limit recoveries that are older than p_grace and whose message has disappeared from its queue.

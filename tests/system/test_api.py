@@ -10,15 +10,17 @@ from pathlib import Path
 import pytest
 
 from deadletters.groups import refingerprint
-from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
+from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus, SourceWorker
 from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support import shell
 from tests.support.api import APIClient, serve_webhook
 from tests.support.factories import create_letter, create_run, create_user
+from tests.support.protocol import RemoteWorker
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
 from tests.support.workers import eventually
 
 GUIDE = (Path(__file__).parents[2] / "docs/how-to/api.md").read_text()
+WORKER_GUIDE = (Path(__file__).parents[2] / "docs/how-to/other-languages.md").read_text()
 
 pytestmark = pytest.mark.slow
 
@@ -53,6 +55,32 @@ def test_documented_commands_recover_a_group(live_server, handlers):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == 7
 
 
+@pytest.mark.skipif(not shutil.which("jq") and "CI" not in os.environ, reason="needs jq")
+def test_documented_commands_of_a_worker_report_and_recover_a_message(live_server):
+    script = "\n".join(re.findall(r"```sh\n(.*?)```", WORKER_GUIDE, re.DOTALL))
+    api = APIClient("Operators")
+    environment = {"DEADLETTERS_URL": live_server.url, "DEADLETTERS_TOKEN": RemoteWorker().token}
+
+    with subprocess.Popen(
+        ["bash", "-euo", "pipefail", "-c", script],
+        env={"PATH": os.environ["PATH"], **environment},
+        stdout=subprocess.PIPE,
+    ) as process:
+        try:
+            eventually(lambda: DeadLetter.objects.exists() or process.poll() is not None, "the report")
+            letter = DeadLetter.objects.get()
+            assert api.post(f"letters/{letter.pk}/recover/").status_code == 202
+            output = process.communicate(timeout=60)[0].decode()
+        finally:
+            process.kill()
+
+    letter.refresh_from_db()
+    assert (process.returncode, letter.recovery_status) == (0, RecoveryStatus.RECOVERED)
+    assert '{"order": 42, "total": 19.90}' in output
+    assert output.count('"outcome": "stored"') == 3
+    assert SourceWorker.objects.values_list("build", "is_stopped").get() == ("1.4.0", True)
+
+
 def test_generated_requests_get_documented_responses(db, settings):
     import schemathesis  # Importing it takes seconds.
     from hypothesis import HealthCheck, Phase, given
@@ -70,6 +98,7 @@ def test_generated_requests_get_documented_responses(db, settings):
         "run_id": create_run([letter]).pk,
         "source": "billing",
     }
+    worker = RemoteWorker("shipping")
     schema = schemathesis.openapi.from_dict(api.get("schema/").json())
 
     @hypothesis_settings(
@@ -85,7 +114,10 @@ def test_generated_requests_get_documented_responses(db, settings):
         path = operation.path.format(**existing).removeprefix("/")
         if "{source}" in operation.path and isinstance(case.body, dict):  # The schema omits "exactly one body".
             case.body = {"payload": 1, **case.body, "body": None, "body_base64": None}
-        if case.method == "GET":
+        if path.startswith("worker/"):
+            response = worker.post(path.split("/")[1], json.dumps(case.body, default=lambda _unset: {}))
+            assert response.status_code == 200 or mode is schemathesis.GenerationMode.NEGATIVE, response.text
+        elif case.method == "GET":
             response = api.client.get(
                 f"/api/v1/{path}", {name: str(value) for name, value in (case.query or {}).items()}
             )

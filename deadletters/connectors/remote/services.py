@@ -16,6 +16,7 @@ from django.views.decorators.debug import sensitive_variables
 
 from deadletters.audit import log
 from deadletters.connectors.registry import find_name_problem, get_connectors
+from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
@@ -23,6 +24,8 @@ from deadletters.models import ConnectorState, RemoteSource, SourceWorker
 
 GRACE_HOURS = 24
 MAX_GRACE_HOURS = 30 * 24
+MAX_REOPENED = 1_000
+"""The waiting recoveries that end together with their source. The timeout sweep ends any others."""
 
 
 @sensitive_variables()
@@ -97,6 +100,7 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     """Delete a source with its tokens and workers. Its letters stay, and can be recovered if it is added again."""
     actor = log.authorize(user, permissions.REMOVE_SOURCE, sources=[name])
     _lock(name).delete()
+    claims.end_abandoned(MAX_REOPENED)
     SourceWorker.objects.filter(source=name).delete()
     ConnectorState.objects.filter(name=name, imported_count=0).delete()
     log.record(actor=actor, action="source_remove", before={"source": name}, reason=reason)

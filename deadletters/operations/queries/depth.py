@@ -8,6 +8,7 @@ from django.db import connection
 
 from deadletters.operations.queries import pauses
 from queues import stats
+from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.sources import PERSPECTIVES, SOURCES, STOPPED_UNTIL
 from queues.models import Source, SourcePause
 
@@ -64,7 +65,8 @@ WITH ranges (name, starts_at, ends_before) AS (
                 ELSE 'waiting'
            END AS state,
            count(*),
-           min(scheduled_for) FILTER (WHERE is_next AND (lane IN (SELECT name FROM unreachable)) IS NOT TRUE)
+           min(scheduled_for) FILTER (WHERE is_next AND (
+               lane IN (SELECT name FROM unreachable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
       FROM messages GROUP BY 1, 2
 ), blocked_streams AS (
     SELECT FROM wh_streams
@@ -84,7 +86,7 @@ class Depth:
         counts: The number of messages in each of `STATES`.
         capped: The states whose count is a lower bound, because the scan reached `SCAN_LIMIT`.
         blocked_streams: The number of blocked streams, up to `COUNT_CAP + 1`.
-        oldest_due_at: The earliest due time of the messages that wait only for a free worker.
+        oldest_due_at: The earliest due time of the messages that wait only for a free worker of this project.
         scan_limit: How many due messages were examined, or None if all of them were.
     """
 
@@ -126,6 +128,7 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
     params: dict[str, str | int | datetime] = {
         "source": source,
         "now": now,
+        "remote_prefix": REMOTE_PREFIX,
         "stopped_until": STOPPED_UNTIL,
         "due_only": due_only,
         "limit": SCAN_LIMIT,

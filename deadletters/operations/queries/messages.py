@@ -15,6 +15,7 @@ from deadletters.operations.queries import pauses, workers
 from deadletters.operations.queries.workers import Worker
 from queues import stats
 from queues.conf import conf
+from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import RetryLimits, attempts_used
 from queues.core.registry import Handler, registry
 from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL, Queue
@@ -116,6 +117,11 @@ class QueuedMessage:
     @property
     def is_stopped(self) -> bool:
         return self.due_at >= STOPPED_UNTIL
+
+    @property
+    def remote_source(self) -> str:
+        """The source whose own workers claim this message, or "" if drainers do."""
+        return self.destination.removeprefix(REMOTE_PREFIX) if self.destination.startswith(REMOTE_PREFIX) else ""
 
     @property
     def digest(self) -> str:
@@ -252,7 +258,9 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 delays=row.delays,
                 max_delays=limits.max_delays,
                 error_line=None if row.error_line is None else row.error_line.strip().partition("\n")[0],
-                delay_reason=last_outcomes.get(row.pk, "sent" if row.attempts == 0 else ""),
+                delay_reason=last_outcomes.get(
+                    row.pk, "" if row.attempts else "released" if row.error_line else "sent"
+                ),
                 worker=workers_by_id.get(worker_ids[row.pk]) if in_flight else None,
                 worker_id=worker_ids.get(row.pk),
                 dead_letter_id=row.dead_letter_id,

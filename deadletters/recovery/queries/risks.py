@@ -5,16 +5,18 @@ adds its own CTEs to that clause.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.connectors.registry import get_connectors
-from deadletters.models import RecoveryRun, RecoveryStatus
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.remote.connector import RemoteConnector
+from deadletters.models import RecoveryRun, RecoveryStatus, RemoteSource, SourceWorker
 from deadletters.operations.queries import pauses, workers
 from deadletters.recovery.queries.preview import TypeCount, query_items
-from queues.core.dead_letters import CONNECTOR_PREFIX
+from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import BROKER, INBOX, OUTBOX, PERSPECTIVES
 from queues.models import CircuitState, Destination
 
@@ -28,6 +30,11 @@ class Affected:
 
     count: int
     names: Sequence[str] = ()
+
+
+class _Lane(NamedTuple):
+    queue: str
+    name: str
 
 
 def find_handled_before(run_id: UUID) -> Affected:
@@ -112,44 +119,57 @@ def find_unhandled(type_counts: Sequence[TypeCount], live_workers: Sequence[work
         INBOX: {name for worker in live_workers for name in worker.types},
         PERSPECTIVES: {name for worker in live_workers for name in worker.perspectives},
     }
-    return _summarize(
-        row for row in type_counts if _get_queue(row) in handled and _get_lane(row) not in handled[_get_queue(row)]
-    )
+    lanes = _count_by_lane(type_counts)
+    return _summarize({lane: n for lane, n in lanes.items() if lane.name not in handled.get(lane.queue, {lane.name})})
+
+
+def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected:
+    """Find letters of remote sources whose destination no live worker of that source claims."""
+    remote = set(RemoteSource.objects.values_list("name", flat=True))
+    live = SourceWorker.objects.live().filter(source__in=remote & {row.source for row in type_counts})
+    claimed = {(source, name) for source, names in live.values_list("source", "destinations") for name in names}
+    counts: Counter[_Lane] = Counter()
+    for row in type_counts:
+        if row.source in remote and row.target and (row.source, row.target) not in claimed:
+            counts[_Lane(OUTBOX, f"{row.source}: {row.target}")] += row.count
+    return _summarize(counts)
 
 
 def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:
     """Find letters whose queue or lane is paused."""
-    paused = []
-    for source in (INBOX, OUTBOX, PERSPECTIVES):
-        if rows := [row for row in type_counts if _get_queue(row) == source]:
-            active = pauses.exclude_paused(source, {_get_lane(row) for row in rows}, now)
-            paused += [row for row in rows if _get_lane(row) not in active]
+    lanes, paused = _count_by_lane(type_counts), {}
+    for queue in (INBOX, OUTBOX, PERSPECTIVES):
+        if names := {lane.name for lane in lanes if lane.queue == queue}:
+            for name in names - pauses.exclude_paused(queue, names, now):
+                paused[_Lane(queue, name)] = lanes[_Lane(queue, name)]
     return _summarize(paused)
 
 
 def find_unreachable(type_counts: Sequence[TypeCount]) -> Affected:
     """Find outbox letters whose destination's circuit is not closed."""
-    rows = [row for row in type_counts if _get_queue(row) == OUTBOX and row.target]
-    destinations = Destination.objects.filter(name__in=[_get_lane(row) for row in rows])
-    unreachable = set(destinations.exclude(state=CircuitState.CLOSED).values_list("name", flat=True))
-    return _summarize(row for row in rows if _get_lane(row) in unreachable)
+    lanes = _count_by_lane(row for row in type_counts if row.target)
+    destinations = Destination.objects.filter(name__in=[lane.name for lane in lanes if lane.queue == OUTBOX])
+    names = destinations.exclude(state=CircuitState.CLOSED).values_list("name", flat=True)
+    return _summarize({_Lane(OUTBOX, name): lanes[_Lane(OUTBOX, name)] for name in names})
 
 
-def _get_queue(row: TypeCount) -> str:
-    """Return the source that the letters are sent to. Broker letters go to the inbox, imported ones to the outbox."""
-    if row.source in get_connectors():
-        return OUTBOX
-    return INBOX if row.source == BROKER else row.source
+def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
+    """Count letters by where they are sent. Broker letters go to the inbox, and imported ones to the outbox."""
+    connectors = load_all_connectors()
+    counts: Counter[_Lane] = Counter()
+    for row in type_counts:
+        if connector := connectors.get(row.source):
+            lane = _Lane(
+                OUTBOX, (REMOTE_PREFIX if isinstance(connector, RemoteConnector) else CONNECTOR_PREFIX) + row.source
+            )
+        elif row.source in (INBOX, BROKER):
+            lane = _Lane(INBOX, row.type)
+        else:
+            lane = _Lane(row.source, row.target or row.type)
+        counts[lane] += row.count
+    return counts
 
 
-def _get_lane(row: TypeCount) -> str:
-    if row.source in get_connectors():
-        return CONNECTOR_PREFIX + row.source
-    return row.type if _get_queue(row) == INBOX else row.target
-
-
-def _summarize(rows: Iterable[TypeCount]) -> Affected:
-    counts: Counter[str] = Counter()
-    for row in rows:
-        counts[_get_lane(row) or row.type] += row.count
-    return Affected(count=counts.total(), names=[name for name, _ in counts.most_common(MAX_NAMES)])
+def _summarize(counts: Mapping[_Lane, int]) -> Affected:
+    lanes = sorted(counts, key=lambda lane: (-counts[lane], lane.name))
+    return Affected(count=sum(counts.values()), names=list(dict.fromkeys(lane.name for lane in lanes))[:MAX_NAMES])

@@ -33,6 +33,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
+from queues.core.redaction import mask_tokens
 
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""
@@ -134,8 +135,8 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
 
 
 def get_reveal_choices(letter: DeadLetter, payload: FormattedJSON) -> list[tuple[str, str]]:
-    """Return the choices of `RevealForm.field`."""
-    return [
+    """Return the choices of `RevealForm.field`. A field whose name is a token is left out, to hide that name."""
+    choices = [
         *((f"payload:{pointer}", display_name(pointer or "/")) for pointer in payload.masked_pointers),
         *(
             (f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer.removeprefix("/"))})
@@ -143,6 +144,7 @@ def get_reveal_choices(letter: DeadLetter, payload: FormattedJSON) -> list[tuple
         ),
         ("bytes", _("The first 4,096 bytes of the raw payload")),
     ]
+    return [(value, label) for value, label in choices if mask_tokens(value) == value]
 
 
 def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | None = None) -> dict[str, Any]:

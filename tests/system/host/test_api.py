@@ -20,6 +20,8 @@ def test_api_ignores_the_settings_of_the_host(host):
             "UNAUTHENTICATED_USER": None,
         }
         REST_KNOX = {"AUTH_HEADER_PREFIX": "Knox"}
+        MIDDLEWARE += ["django.contrib.auth.middleware.LoginRequiredMiddleware"]
+        DATABASES["default"]["ATOMIC_REQUESTS"] = True
         SPECTACULAR_SETTINGS = {"TITLE": "Shop"}
         """,
     )
@@ -38,8 +40,18 @@ def test_api_ignores_the_settings_of_the_host(host):
         schema = client.get("/ops/api/schema/").json()
         anonymous = Client().get("/ops/api/letters/").status_code
         letters = client.get("/ops/api/letters/").json()["results"]
-        result = [letters, anonymous, schema["info"]["title"], schema["servers"]]
+
+        call_command("dead_letters", "sources", "add", "billing", stdout=(output := io.StringIO()))
+        worker = Client(headers={"Authorization": f"Bearer {output.getvalue().strip()}"}, enforce_csrf_checks=True)
+        record = {"record_id": "1", "kind": "failure", "type": "charge", "body": "x" * 3_000_000}
+        body = {"worker_id": "1" * 32, "claim_id": "2" * 32, "destinations": [], "records": []}
+        bodies = {"heartbeats": body, "claims": body, "records": {"records": [record]}}
+        statuses = [
+            worker.post(f"/ops/api/worker/{name}/", body, content_type="application/json").status_code
+            for name, body in bodies.items()
+        ]
+        result = [letters, anonymous, schema["info"]["title"], schema["servers"], statuses]
         """
     )
 
-    assert result == [[], 401, "Deadletters", [{"url": "/ops/api"}]]
+    assert result == [[], 401, "Deadletters", [{"url": "/ops/api"}], [200, 200, 200]]

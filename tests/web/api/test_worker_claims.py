@@ -1,19 +1,29 @@
 """Recoveries that the workers of remote sources claim and acknowledge."""
 
 from base64 import b64decode
+from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from uuid import uuid4
 
 import pytest
+from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.connectors.remote import claims
+from deadletters.connectors.remote import claims, services
 from deadletters.core.db import fetch_all
-from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Matching
+from deadletters.models import DeadLetter, RecoveryItem, RecoveryStatus
+from deadletters.operations.queries.depth import get_depth
 from deadletters.recovery import timeouts
+from deadletters.recovery.preview import build_preview
 from queues.models import OutboxMessage, SourcePause
 from queues.testing import drain
+from tests.support.factories import create_run
+from tests.support.locking import run_concurrently
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
+from tests.support.runs import SINGLE_BATCH, start_run
 
 pytestmark = pytest.mark.django_db
 
@@ -256,16 +266,72 @@ def test_recovery_that_a_failure_without_a_token_has_ended_does_not_linger(worke
 
 
 @pytest.mark.parametrize("is_claimed", [False, True])
-def test_recoveries_of_a_removed_source_reopen(worker, letter, is_claimed):
+def test_recoveries_of_a_removed_source_reopen(worker, letter, admin_user, is_claimed):
     if is_claimed:
         worker.claim()
-    RemoteSource.objects.all().delete()
 
-    timeouts.sweep()
+    services.remove_source(user=admin_user, name="billing")
 
     status, has_warning = get_state(letter)
     assert (status in (RecoveryStatus.PENDING, RecoveryStatus.HELD), has_warning) == (True, is_claimed)
     assert not OutboxMessage.objects.exists()
+
+
+@pytest.mark.parametrize("is_claimed", [False, True])
+def test_recovery_times_out_and_warns_only_if_a_worker_had_it(worker, letter, is_claimed):
+    if is_claimed:
+        worker.claim()
+    pass_time(LEASE)
+    DeadLetter.objects.update(last_recovery_at=timezone.now() - timeouts.UNCLAIMED_AFTER - timedelta(minutes=1))
+
+    timeouts.sweep()
+
+    assert get_state(letter) == (RecoveryStatus.HELD, is_claimed)
+
+
+def test_canary_survives_a_lost_worker(worker, colleague, operator):
+    worker.send(failure(), failure(id="task-2"))
+    start_run(operator, Matching(filters=LetterFilter(status="open")), replace(SINGLE_BATCH, canary=1))
+    dispatch_runs(5)
+    worker.claim()
+    pass_time(LEASE, colleague)
+
+    (recovery,) = colleague.claim()
+    colleague.send(acknowledgement(recovery), receipt(recovery["token"]))
+
+    assert RecoveryItem.objects.get(is_canary=True).state == "recovered"
+
+
+def test_preview_reports_letters_that_no_worker_would_claim(worker):
+    run = create_run([worker.fail(), worker.fail(id="task-2", destination="mail")])
+    worker.beat(destinations=["default"])
+    RemoteWorker("shipping").beat(destinations=["mail"])
+    SourcePause.objects.create(source="wh_outbox", kind="destination", value="connector:remote:billing")
+
+    risks = {risk.key: (risk.count, risk.names) for risk in build_preview(run.pk).risks}
+
+    assert (risks["unclaimed"], risks["paused"]) == ((1, ["billing: mail"]), (2, ["connector:remote:billing"]))
+
+
+def test_pages_name_the_source_whose_worker_is_awaited(admin_client, letter):
+    pages = [reverse("deadletters:message_list", args=["outbox"]), letter.get_absolute_url()]
+
+    for url in pages:
+        assert "worker of billing" in admin_client.get(url).text
+    assert get_depth("wh_outbox", now=timezone.now()).oldest_due_at is None
+
+
+@pytest.mark.django_db(transaction=True)
+def test_concurrent_claims_never_share_a_recovery(worker):
+    worker.send(*(failure(id=f"task-{number}") for number in range(40)))
+    for letter in DeadLetter.objects.all():
+        recover(letter)
+    workers = [RemoteWorker() for _ in range(4)]
+
+    claimed = run_concurrently(*(partial(each.claim, limit=10) for each in workers))
+
+    ids = [recovery["id"] for recoveries in claimed for recovery in recoveries]
+    assert len(ids) == len(set(ids)) == 40
 
 
 def test_unknown_recovery_is_ignored_and_unknown_outcome_is_refused(worker):

@@ -23,13 +23,14 @@ from deadletters.web.groups.forms import ACTION_FORMS
 from deadletters.web.operations.forms import PauseForm
 from deadletters.web.recovery.forms import StartForm
 from tests.support import urls
-from tests.support.access_table import ACCESS_RULES
+from tests.support.access_table import ACCESS_RULES, WORKER_API_RULES
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.admin_rows import admin_url
 from tests.support.api import ROOT, APIClient, get_invalid_fields, serve_webhook
 from tests.support.bulk import request_confirmation
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_form_data, get_text
+from tests.support.protocol import RemoteWorker
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 
@@ -82,6 +83,8 @@ PARAMETERS = {
     "blocked_stream_list": ["after"],
 }
 API_BODIES = {
+    "worker_claims": {"worker_id": "1" * 32, "claim_id": "2" * 32, "destinations": ["default"]},
+    "worker_heartbeats": {"worker_id": "1" * 32},
     "letter_notes": {"text": "x"},
     "group_notes": {"text": "x"},
     "subject_notes": {"text": "x", "type": "order", "id": "42"},
@@ -200,6 +203,8 @@ def test_api_bodies(settings, pattern, method):
     api = APIClient(None)
     api.user.is_superuser = True
     api.user.save()
+    if pattern.name in WORKER_API_RULES:
+        api.client = RemoteWorker("shipping").client
     args = ["billing" if name == "source" else urls.PARAM_FACTORIES[name]() for name in pattern.pattern.converters]
     urls.letter()
     path = reverse(f"deadletters_api:{pattern.name}", args=args).removeprefix(ROOT)
