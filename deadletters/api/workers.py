@@ -186,6 +186,7 @@ class Records(WorkerEndpoint):
     )
     def post(self, source: str, body: bytes) -> dict[str, Any]:
         """Store failures, receipts and acknowledgements. A bad record is refused alone, and repeating is safe."""
+        batches.check_busy(source, body)
         try:
             texts = batches.split_records(body)
         except OverflowError as error:

@@ -32,6 +32,12 @@ class SourceBusy(Exception):
     """Another request is storing failures of the source. Waiting for it would hold a thread that others need."""
 
 
+def check_busy(source: str, body: bytes) -> None:
+    """Raise SourceBusy if `store_batch` is about to. Parsing the requests that it turns away could use a whole CPU."""
+    if b'"failure"' in body and b'"acknowledgement"' not in body and not try_lock_source(RemoteConnector(source)):
+        raise SourceBusy
+
+
 def split_records(body: bytes) -> list[str]:
     """Return the JSON text of each record in a request, so that one that cannot be parsed does not affect the others.
 

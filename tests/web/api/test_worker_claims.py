@@ -17,6 +17,7 @@ from deadletters.filters.selection import Matching
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryStatus
 from deadletters.operations.queries.depth import get_depth
 from deadletters.recovery import timeouts
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.preview import build_preview
 from queues.models import OutboxMessage, SourcePause
 from queues.testing import drain

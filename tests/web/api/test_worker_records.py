@@ -183,6 +183,7 @@ def test_busy_source_delays_only_its_own_failures(worker, operator):
 
         assert (response.status_code, response["Retry-After"]) == (429, "1")
         assert not OutboxMessage.objects.exists()
+        assert worker.post("records", '{"records": [{"kind": "failure", "never parsed"').status_code == 429
         assert worker.send(receipt(recovery["token"])) == ["stored"]
         RemoteWorker("shipping").fail()
     assert DeadLetter.objects.get(source_table="billing", pk=letter.pk).recovery_status == RecoveryStatus.RECOVERED
