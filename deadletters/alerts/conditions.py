@@ -208,7 +208,7 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
     other_letters = GroupCount.objects.filter(fingerprint=OuterRef("fingerprint"), version=OuterRef("version"), n__gt=0)
     muted_sources = OuterRef(OuterRef("muted_sources"))
     position = Func(muted_sources, F("source_table"), function="array_position", output_field=IntegerField())
-    other_letters = other_letters.alias(position=position).filter(position=None)
+    other_letters = other_letters.alias(position=position).filter(position__isnull=True)
     if rule.source:
         other_letters = other_letters.filter(source_table=rule.source)
     has_other_letters = Exists(GroupFingerprint.objects.filter(Exists(other_letters), group=OuterRef("pk")))

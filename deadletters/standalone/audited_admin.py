@@ -13,11 +13,15 @@ from django.contrib.auth.models import Group, User
 from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest, HttpResponse
+from django.urls import reverse
+from django.utils.html import format_html
 from django_celery_beat import admin as beat_admin
 from django_celery_beat.models import ClockedSchedule, CrontabSchedule, IntervalSchedule, PeriodicTask, SolarSchedule
 
 from deadletters.audit import log
 from deadletters.common.text import truncate
+from deadletters.core.rights import describe_sources
+from deadletters.models import SourceLimit
 from queues.core.redaction import mask
 
 if TYPE_CHECKING:
@@ -83,6 +87,22 @@ class UserAdmin(AuditMixin, auth_admin.UserAdmin):  # type: ignore[type-arg]
         return response
 
 
+class GroupAdmin(AuditMixin, auth_admin.GroupAdmin):
+    """Shows to which sources a group's permissions apply, with a link to change that."""
+
+    readonly_fields = ("sources",)
+
+    def sources(self, group: Group) -> str:
+        if group.pk is None:
+            return "All. You can limit them once the group is saved."
+        if limit := SourceLimit.objects.filter(auth_group_id=group.pk).first():
+            url = reverse("admin:deadletters_sourcelimit_change", args=[limit.pk])
+            text = describe_sources(limit.sources)
+        else:
+            url, text = reverse("admin:deadletters_sourcelimit_add", query={"auth_group_id": group.pk}), "All"
+        return format_html('{} <a class="changelink" href="{}">Change</a>', text, url)
+
+
 class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: ignore[misc]  # beat is untyped
     """The bulk actions need the change permission. django-celery-beat offers them to anyone who can view tasks."""
 
@@ -110,10 +130,11 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
 
 def register() -> None:
     """Replace the model admins on the default site."""
-    admin.site.unregister([User, PeriodicTask])
+    admin.site.unregister([User, Group, PeriodicTask])
+    admin.site.register(Group, GroupAdmin)
     admin.site.register(User, UserAdmin)
     admin.site.register(PeriodicTask, PeriodicTaskAdmin)
-    for model in (Group, SocialAccount, Authenticator, *SCHEDULES):
+    for model in (SocialAccount, Authenticator, *SCHEDULES):
         original = type(admin.site.get_model_admin(model))
         admin.site.unregister(model)
         admin.site.register(model, type(original.__name__, (AuditMixin, original), {}))

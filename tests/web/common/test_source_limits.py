@@ -48,7 +48,7 @@ from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
 from tests.support.api import APIClient
 from tests.support.changes import table_checksums
 from tests.support.factories import create_letter, create_run, create_user
-from tests.support.html import get_form_data, get_text, select
+from tests.support.html import get_form_data, get_links, get_text, select
 from tests.support.rows import insert_row
 from tests.support.urls import get_url
 
@@ -447,6 +447,12 @@ def test_list_offers_recovery_for_own_rows_without_more_queries_for_more_rows(si
         counts.append(len(queries))
 
     assert counts[1] == counts[2]
+
+
+def test_auth_group_page_of_the_stand_alone_product_links_to_its_limit(admin_client, member):
+    for group in (member.groups.get(), Group.objects.get(name="Deadletters Leads")):
+        (url,) = get_links(admin_client.get(admin_url(Group, "change", group.pk)), ".field-sources a")
+        assert group.name in get_text(admin_client.get(url), ".field-auth_group, option[selected]")
 
 
 def test_limits_are_edited_and_audited_in_the_admin(signed_in, member):
