@@ -122,8 +122,10 @@ class FailureGroup(models.Model):
         """True if the group is resolved, or marked as fixed in a build."""
         return self.state in (GroupState.FIXED, GroupState.RESOLVED)
 
-    def is_muted(self, now: datetime) -> bool:
-        """Return True if any of the group's mute conditions still applies."""
+    def is_muted(self, now: datetime, source: str | None = None) -> bool:
+        """Return True if any of the group's mute conditions still applies, and covers `source` if that is given."""
+        if source and self.muted_sources is not None and source not in self.muted_sources:
+            return False
         return bool(
             (self.muted_until and self.muted_until > now)
             or self.muted_until_generation

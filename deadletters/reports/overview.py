@@ -171,9 +171,9 @@ def get_top_groups(
     else:
         ranking = listing.rank_by_count("open", RANKED_GROUPS, now=now)
     ranked_ids = [entry.id for entry in ranking if entry.count > 0]
-    mute_fields = ("muted_until", "muted_until_generation", "muted_until_count", "letters")
+    mute_fields = ("muted_until", "muted_until_generation", "muted_until_count", "muted_sources", "letters")
     ranked = FailureGroup.objects.only(*mute_fields).in_bulk(ranked_ids)
-    top_ids = [pk for pk in ranked_ids if pk in ranked and not ranked[pk].is_muted(now)][:TOP_GROUPS]
+    top_ids = [pk for pk in ranked_ids if pk in ranked and not ranked[pk].is_muted(now, source)][:TOP_GROUPS]
     return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since, source=source)
 
 

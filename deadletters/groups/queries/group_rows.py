@@ -57,6 +57,7 @@ class GroupRow:
     last_seen_at: datetime | None
     hours: Sequence[int]
     is_unread: bool
+    is_muted: bool
     failed_again: int
     active_run_id: UUID | None
 
@@ -142,6 +143,7 @@ def build_rows(
                 first_seen_at=first_seen_at,
                 last_seen_at=last_seen_at,
                 hours=[by_hour[hour] for hour in hours],
+                is_muted=group.is_muted(now, source),
                 is_unread=group.pk in unread,
                 failed_again=min(failed_again.get(group.pk, 0), FAILED_AGAIN_CAP),
                 active_run_id=active_run_ids.get(group.pk),

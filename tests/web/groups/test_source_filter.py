@@ -196,3 +196,10 @@ def test_api_lists_the_groups_of_a_source_with_its_figures(shared):
 
     assert (group["letters"]["open"], group["letters"]["held"]) == (1, 1)
     assert get_age(datetime.fromisoformat(group["last_seen_at"])) == 10
+
+
+def test_group_that_one_team_has_muted_still_needs_the_attention_of_another(client, shared):
+    FailureGroup.objects.update(muted_until=timezone.now() + timedelta(hours=1), muted_sources=["shipping"])
+
+    assert [(row.group, row.is_muted) for row in get_section_value(client, "groups", **BILLING)] == [(shared, False)]
+    assert get_section_value(client, "groups", source="shipping") == []
