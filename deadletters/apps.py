@@ -38,4 +38,4 @@ def _install_celery_capture(sender: Any, **_: Any) -> None:
     if connector and not is_connected(sender.app):
         from deadletters.client import worker  # Importing it connects signal receivers.
 
-        worker.install(sender, connector.capture, LocalDashboard(connector))
+        worker.install(sender, connector.capture, LocalDashboard(connector, sender.app))

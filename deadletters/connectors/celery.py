@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-from celery import current_app
+from celery import Celery, current_app
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from kombu.entity import Queue
 
@@ -81,10 +81,20 @@ class CeleryConnector(Connector):
 class LocalDashboard:
     """Writes a worker's heartbeats and records to the database. See `deadletters.client.reporter.Dashboard`."""
 
-    def __init__(self, connector: CeleryConnector) -> None:
-        self.connector = connector
+    def __init__(self, connector: CeleryConnector, app: Celery) -> None:
+        self.connector, self.app = connector, app
+
+    def runs_application_tasks(self) -> bool:
+        """Return False for a worker that only does Deadletters' own work, like those of the stand-alone product."""
+        consumed = set(self.app.amqp.queues.consume_from)
+        if not consumed <= set(conf().get_celery_queues()):
+            return True
+        has_tasks = any(not name.startswith(("celery.", "deadletters.", "queues.")) for name in self.app.tasks)
+        return has_tasks and self.app.conf.task_default_queue in consumed
 
     def send_heartbeat(self, status: Status) -> None:
+        if not (self.runs_application_tasks() or status["dropped"]):
+            return  # A heartbeat would tell the Sources page that the application's failures are being captured.
         with _use_database():
             save_heartbeat(self.connector.name, **status | {"worker_id": UUID(status["worker_id"])})
 

@@ -5,18 +5,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from celery import current_app
 from django.contrib.postgres.aggregates import ArrayAgg
 from django.db.models import Count, Exists, Max, OuterRef, Q, Sum, TextField, Value, Window
 from django.db.models.functions import Now, RowNumber, StrIndex, Substr
 
 from deadletters.connectors.base import Connector
 from deadletters.connectors.celery import CeleryConnector
-from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.models import SourceWorker
-from deadletters.models.sources import IS_LIVE, SourceWorkerQuerySet
-from queues.conf import conf
+from deadletters.models.sources import IS_LIVE
 
 MAX_LISTED = 50
 RETENTION = timedelta(days=7)
@@ -54,13 +51,6 @@ def has_workers(connector: Connector | None) -> bool:
     return isinstance(connector, CeleryConnector | RemoteConnector)
 
 
-def get_capturing_workers() -> SourceWorkerQuerySet:
-    """Return all workers, except this project's workers that consume only Deadletters' own queues."""
-    own_queues = [name for name in conf().get_celery_queues() if name != current_app.conf.task_default_queue]
-    is_ours = Q(source__in=list(get_connectors()), destinations__contained_by=own_queues, destinations__len__gt=0)
-    return SourceWorker.objects.exclude(is_ours & Q(dropped=0))
-
-
 def summarize_workers() -> Mapping[str, WorkerSummary]:
     """Return a mapping that has a summary for any source name. Makes one query."""
     totals = {
@@ -72,7 +62,7 @@ def summarize_workers() -> Mapping[str, WorkerSummary]:
         "dropped": Sum("dropped", filter=_HAS_DROPPED, default=0),
         "last_dropper_id": Max("pk", filter=_HAS_DROPPED),
     }
-    rows = get_capturing_workers().values_list("source").annotate(**{f"_{name}": totals[name] for name in totals})
+    rows = SourceWorker.objects.values_list("source").annotate(**{f"_{name}": totals[name] for name in totals})
     summaries = {source: WorkerSummary(**dict(zip(totals, values, strict=True))) for source, *values in rows}
     return defaultdict(WorkerSummary, summaries)
 
@@ -93,8 +83,7 @@ def list_workers(sources: Sequence[str]) -> Mapping[str, list[SourceWorker]]:
         | (~IS_LIVE & has_left_records & ~Exists(successors))
     )
     workers = (
-        get_capturing_workers()
-        .filter(source__in=sources)
+        SourceWorker.objects.filter(source__in=sources)
         .annotate(host=host, is_live=IS_LIVE)
         .annotate(needs_attention=needs_attention)
         .filter(Q(is_live=True) | Q(needs_attention=True))

@@ -1,10 +1,13 @@
 """Adding and managing remote sources, and what the Sources page says about workers."""
 
 import json
+from contextlib import nullcontext
 from datetime import timedelta
 from io import StringIO
+from uuid import uuid4
 
 import pytest
+from celery import Celery
 from django.contrib.auth.models import Group
 from django.contrib.sessions.models import Session
 from django.core.management import call_command
@@ -12,6 +15,7 @@ from django.urls import include, path
 from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.connectors.celery import LocalDashboard
 from deadletters.connectors.importer import run_import
 from deadletters.connectors.registry import get_connector, load_all_connectors
 from deadletters.connectors.remote import services
@@ -19,7 +23,6 @@ from deadletters.connectors.remote.tokens import authenticate
 from deadletters.connectors.storage import store_messages
 from deadletters.connectors.workers import MAX_LISTED
 from deadletters.models import (
-    ConnectorState,
     DeadLetter,
     OperatorAction,
     RemoteSource,
@@ -212,19 +215,32 @@ def test_source_without_a_valid_token_needs_attention(client, lea, token):
     assert get_health(client) == "warning"
 
 
-def test_celery_connector_is_up_to_date_only_while_a_worker_captures(client, lea, settings, tmp_path):
+@pytest.mark.parametrize(
+    ("queues", "has_tasks", "expected"),
+    [
+        (["inbox", "recovery"], False, "connecting"),
+        (["outbox", "recovery"], True, "connecting"),
+        (["inbox", "recovery"], True, "ok"),
+        (["mail", "recovery"], True, "ok"),
+    ],
+)
+def test_celery_connector_is_up_to_date_only_if_a_worker_captures(
+    client, lea, settings, tmp_path, monkeypatch, queues, has_tasks, expected
+):
+    monkeypatch.setattr("deadletters.connectors.celery._use_database", nullcontext)  # It closes the connection.
     config = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": {"spool_dir": tmp_path}}
     settings.DEADLETTERS = {"CONNECTORS": {"celery": config}}
+    app = Celery(set_as_current=False, task_default_queue="inbox")
+    app.amqp.queues.select(queues)
+    for name in [name for name in app.tasks if not name.startswith(("celery.", "deadletters.", "queues."))]:
+        app.tasks.unregister(name)  # Shared tasks of the demo and of other tests.
+    if has_tasks:
+        app.task(name="shop.charge", shared=False)(get_health)
+
     run_import(get_connector("celery"))
-    ConnectorState.objects.update(warnings={})  # The spool is temporary.
-    create_worker("celery", destinations=["outbox", "recovery"])
-    assert get_health(client) == "connecting"
+    LocalDashboard(get_connector("celery"), app).send_heartbeat({"worker_id": str(uuid4()), "dropped": 0})
 
-    worker = create_worker("celery", destinations=["mail", "recovery"])
-    assert get_health(client) == "ok"
-
-    SourceWorker.objects.filter(pk=worker.pk).update(is_stopped=True)
-    assert get_health(client) == "offline"
+    assert get_health(client) == expected
 
 
 def test_metrics_report_the_workers_of_a_remote_source(client, token):
