@@ -8,7 +8,20 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from urllib.parse import urlencode
 
-from django.db.models import Count, Exists, F, Func, IntegerField, Max, OuterRef, Q, QuerySet, Subquery, Sum
+from django.db.models import (
+    BooleanField,
+    Count,
+    Exists,
+    F,
+    Func,
+    IntegerField,
+    Max,
+    OuterRef,
+    Q,
+    QuerySet,
+    Subquery,
+    Sum,
+)
 from django.urls import reverse
 
 from deadletters.conf import conf
@@ -22,7 +35,6 @@ from deadletters.models import (
     ConnectorState,
     DeadLetter,
     FailureGroup,
-    Generation,
     GroupCount,
     GroupFingerprint,
     GroupState,
@@ -43,6 +55,9 @@ EVENT_WINDOW = timedelta(hours=24)
 """How far back rules look for events, so that events during a worker outage are still reported."""
 SETUP_TIME = timedelta(hours=1)
 """The least time that a new source gets to connect its first worker."""
+_HAS_DEPLOYED = Func(
+    "source_table", "muted_until_generation", function="deadletters_has_deployed", output_field=BooleanField()
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -97,7 +112,7 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         _get_letters(rule)
         .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff)
-        .filter(Q(muted_until_generation=None) | Q(muted_until_generation__in=Generation.objects.values("build")))
+        .filter(Q(muted_until_generation=None) | Q(_HAS_DEPLOYED))
         .exclude(muted_until__gt=now)
     )
     # Only the index by fingerprint fits this range and ordering. With an equality or with Exists, the planner may

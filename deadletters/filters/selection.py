@@ -63,13 +63,18 @@ class Matching:
 
 @dataclass(frozen=True, kw_only=True)
 class Replay:
-    """The letters of a group that are eligible for one automatic retry on a newly deployed build."""
+    """The letters of a group that are eligible for one automatic retry on a newly deployed build.
+
+    `source` is that of the build's `Generation`.
+    """
 
     group_id: UUID
     build: str
+    source: str = ""
 
     def as_json(self) -> dict[str, Any]:
-        return {"replay": {"group": str(self.group_id), "build": self.build}}
+        source = {"source": self.source} if self.source else {}
+        return {"replay": {"group": str(self.group_id), "build": self.build, **source}}
 
     def describe(self) -> str:
         return _("Replay of group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
@@ -90,8 +95,8 @@ def parse_scope(data: Mapping[str, Any]) -> Scope:
                 return Letters(ids=[UUID(str(letter_id)) for letter_id in ids])
             case {"filter": {**params}}:
                 return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in params.items()}))
-            case {"replay": {"group": group_id, "build": build}}:
-                return Replay(group_id=UUID(str(group_id)), build=str(build))
+            case {"replay": {"group": group_id, "build": build, **rest}}:
+                return Replay(group_id=UUID(str(group_id)), build=str(build), source=str(rest.get("source", "")))
     raise ValidationError(_("The stored selection is invalid."), code="invalid_scope")
 
 

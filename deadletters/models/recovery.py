@@ -143,6 +143,7 @@ class RecoveryRun(models.Model):
     patched_by = models.TextField(db_default="")
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)
+    replay_source = models.TextField(db_default="")  # The `Generation.source` of a replay's build.
     actor = models.TextField()
     actor_id = models.TextField(db_default="")
     reason = models.TextField(db_default="")
@@ -199,10 +200,10 @@ class RecoveryRun(models.Model):
                 name="deadletters_recovery_runs_json_objects",
                 condition=_is_object("scope") & _is_object("plan"),
             ),
-            # A group is replayed once per build, even if several workers report that build.
+            # A group is replayed once per build of a source, even if several workers report that build.
             models.UniqueConstraint(
                 name="deadletters_recovery_runs_one_replay",
-                fields=["group_id", "generation"],
+                fields=["group_id", "generation", "replay_source"],
                 condition=Q(kind=RunKind.REPLAY),
             ),
         ]
@@ -347,9 +348,13 @@ class Generation(models.Model):
 
     A new build replays open letters in case it fixes them. If there was nothing to replay, `replay_ended_at` is set
     without `replay_started_at`.
+
+    `source` is "" for a build of this project's queue workers. Otherwise the workers or the failures of that source
+    have named the build, `service` has the same value, and only groups that are marked as fixed in it are replayed.
     """
 
     id = models.BigAutoField(primary_key=True)
+    source = models.TextField(db_default="")
     service = models.CharField(max_length=200)
     build = models.CharField(max_length=200)
     types = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
@@ -363,9 +368,10 @@ class Generation(models.Model):
         db_table = "deadletters_generations"
         required_db_vendor = "postgresql"
         constraints = [
-            models.UniqueConstraint(name="deadletters_generations_unique", fields=["service", "build"]),
+            models.UniqueConstraint(name="deadletters_generations_unique", fields=["service", "build", "source"]),
         ]
         indexes = [
             # For deployment markers on charts and the list of recent builds.
             models.Index(name="deadletters_generations_newest", fields=["-first_seen_at"]),
+            models.Index(name="deadletters_generations_source", fields=["source", "-last_seen_at"]),
         ]

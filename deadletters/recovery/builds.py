@@ -4,25 +4,30 @@ A new build may have fixed an error, so each eligible group gets one *replay* ru
 a rollback is not a new build, and neither is a build without a name. The replay waits until all live workers of the
 service report the build. Until then old workers can still dead-letter messages, and a deployment cannot be told from
 builds that are named after their pods. `sql/replays.sql` defines which letters are eligible.
+
+Other sources have builds of their own, which replay only the groups that are marked as fixed in them.
 """
 
 import json
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from uuid import UUID
 
 import structlog
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
-from django.db.models import F
+from django.db.models import BooleanField, F, Func, Q
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor, record
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.exceptions import error_message
 from deadletters.filters.selection import Replay
 from deadletters.groups import refingerprint
-from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind
+from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceWorker
+from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays
@@ -55,7 +60,8 @@ def check() -> int:
             live[pk] = build
         except ValidationError as error:
             log.error("build_not_registered", service=build.service, error=error_message(error))
-    refingerprint.update_groups()  # Creates the groups of new letters.
+    _register_source_builds()
+    refingerprint.update_groups()  # Creates the groups of new letters, and registers the builds that they name.
     _unmute_groups()
 
     builds_per_service = Counter(build.service for build in live.values())
@@ -66,9 +72,11 @@ def check() -> int:
         if builds_per_service[generation.service] == 1
     )
     # A group can be marked as fixed in a build that has already been replayed.
-    for name in named.order_by("build").values_list("build", flat=True).distinct():
+    for source, name in [*named.order_by("build").values_list("source", "build").distinct(), *_get_source_builds()]:
         with transaction.atomic():
-            started += _start_replays(replays.fixed_groups_to_replay(name, GROUPS_PER_TRANSACTION), name)
+            started += _start_replays(
+                replays.fixed_groups_to_replay(name, source, GROUPS_PER_TRANSACTION), name, source
+            )
     if missing_handlers.start_recovery():
         started += 1
     return started
@@ -90,11 +98,45 @@ def register(*, service: str, build: str | None, types: Sequence[str], perspecti
         return int(cursor.fetchone()[0])
 
 
+def _register_source_builds() -> None:
+    """Create or refresh the `Generation` rows of the builds that the live workers of sources report."""
+    workers = SourceWorker.objects.live().exclude(build="")
+    for source, build in workers.values_list("source", "build").distinct():
+        # One row at a time, so that this cannot deadlock with a roll-up.
+        Generation.objects.bulk_create(
+            [Generation(source=source, service=source, build=build)],
+            update_conflicts=True,
+            unique_fields=["service", "build", "source"],
+            update_fields=["last_seen_at"],
+        )
+
+
+def _get_source_builds() -> Iterator[tuple[str, str]]:
+    """Yield each source that runs a single named build, with that build.
+
+    That is the build of all its live workers or, for a source without workers, the build of its latest failure.
+    """
+    summaries = summarize_workers()
+    # After an outage of the dashboard, the workers of an old build may not have reconnected yet.
+    reconnected = Q(connected_since__gt=F("first_seen_at")) & Q(connected_since__gt=Now() - WORKER_TIMEOUT)
+    unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True))
+    for source, connector in load_all_connectors().items():
+        if has_workers(connector):
+            builds = [] if source in unsettled else summaries[source].builds
+        else:
+            latest = Generation.objects.filter(source=source).order_by("-last_seen_at")[:1]
+            builds = [generation.build for generation in latest]
+        if len(builds) == 1 and builds[0] not in ("", UNVERSIONED):
+            yield source, builds[0]
+
+
 @transaction.atomic
 def _unmute_groups() -> None:
     """End the mutes of groups whose build has been deployed. Locked groups wait for the next check."""
     groups = FailureGroup.objects.select_for_update(skip_locked=True, no_key=True)
-    due = groups.filter(muted_until_generation__in=Generation.objects.values("build"))
+    arguments = ("pk", "muted_until_generation", "muted_sources")
+    has_arrived = Func(*arguments, function="deadletters_has_reached_group", output_field=BooleanField())
+    due = groups.filter(has_arrived, muted_until_generation__isnull=False)
     for group_id, build in due.values_list("pk", "muted_until_generation"):
         FailureGroup.objects.filter(pk=group_id).update(muted_until_generation=None, row_version=F("row_version") + 1)
         record(
@@ -126,17 +168,17 @@ def _replay_build(generation_id: int) -> int:
                 return started
 
 
-def _start_replays(group_ids: Sequence[UUID], build: str) -> int:
+def _start_replays(group_ids: Sequence[UUID], build: str, source: str = "") -> int:
     if not group_ids:
         return 0
-    existing = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation=build).count()
+    existing = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation=build, replay_source=source).count()
     now = database_now()
     started = 0
     for group_id in group_ids:
         delay = min((existing + started) * STAGGER_SECONDS, MAX_STAGGER_SECONDS)
         run_id = services.start_automatic(
             kind=RunKind.REPLAY,
-            scope=Replay(group_id=group_id, build=build),
+            scope=Replay(group_id=group_id, build=build, source=source),
             plan=Plan(),
             by=Actor(name=f"build {build}"),
             group_id=group_id,

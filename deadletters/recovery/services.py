@@ -22,7 +22,7 @@ from deadletters.common.text import make_storable
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.rights import get_allowed_sources
-from deadletters.filters.selection import Letters, Matching, Scope
+from deadletters.filters.selection import Letters, Matching, Replay, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
 from deadletters.models.reasons import ItemReason, StopReason
@@ -86,6 +86,7 @@ def start_automatic(
                 kind=kind,
                 group_id=group_id,
                 generation=generation,
+                replay_source=scope.source if isinstance(scope, Replay) else "",
                 starts_at=starts_at or Now(),
             )
     except IntegrityError:

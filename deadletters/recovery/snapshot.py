@@ -173,5 +173,5 @@ def get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
             return [DeadLetter.objects.filter(pk__in=ids)]
         case Matching(filters=filters):
             return listing.select_for_action(filters, now=timezone.now())
-        case Replay(group_id=group_id, build=build):
-            return [replayable_letters(group_id, build)]
+        case Replay(group_id=group_id, build=build, source=source):
+            return [replayable_letters(group_id, build, source)]

@@ -221,8 +221,9 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
 
 def get_latest_builds(source: str | None = None) -> Sequence[Build]:
     """Return the most recent builds, newest first."""
-    live = {(build.service, build.name) for build in heartbeat.get_live_builds()}
+    live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
+    live |= {(name, name, build) for name, workers in summarize_workers().items() for build in workers.builds}
     return [
-        Build(replayed=row, is_live=(row.generation.service, row.generation.build) in live)
+        Build(replayed=row, is_live=(row.generation.source, row.generation.service, row.generation.build) in live)
         for row in replays.summarize_recent_builds(LAST_BUILDS, source)
     ]

@@ -17,6 +17,7 @@ SQL_DIR = Path(__file__).parent
 FILES = [
     "letters.sql",
     "fingerprints.sql",
+    "builds.sql",
     "counts.sql",
     "policies.sql",
     "move.sql",

@@ -169,6 +169,17 @@ BEGIN
           FROM deltas GROUP BY 1, 2, 3, 4, 5 HAVING sum(n) <> 0 ORDER BY 1, 2, 3, 4, 5
         ON CONFLICT (fingerprint, version, source_table, recovery_status, operator_disposition)
         DO UPDATE SET n = c.n + excluded.n
+    ), register_builds AS (
+        -- A connector's failure is evidence that its build has been deployed. For most connectors there is no other.
+        INSERT INTO deadletters_generations AS b (source, service, build, first_seen_at, last_seen_at)
+        SELECT source_table, source_table, generation, min(seen_at), max(seen_at)
+          FROM deltas
+         WHERE occurrence_count > 0 AND generation <> ''
+           AND source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
+         GROUP BY 1, 3 ORDER BY 1, 3
+        ON CONFLICT (service, build, source) DO UPDATE
+           SET first_seen_at = least(b.first_seen_at, excluded.first_seen_at),
+               last_seen_at = greatest(b.last_seen_at, excluded.last_seen_at)
     ), update_source_counts AS (
         INSERT INTO deadletters_source_counts AS c (source_table, recovery_status, operator_disposition, n)
         SELECT source_table, recovery_status, operator_disposition, sum(n)
@@ -239,9 +250,14 @@ BEGIN
       FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
                    min(e.last) FILTER (WHERE r.state_at < CASE r.state
                        WHEN 'resolved' THEN e.last
-                       WHEN 'fixed' THEN (e.last_seen_by_build ->> r.fixed_in_generation)::timestamptz END) AS regressed_at
-              FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, first timestamptz,
-                   last timestamptz, last_seen_by_build jsonb)
+                       WHEN 'fixed' THEN CASE
+                           WHEN e.last_seen_by_build ->> r.fixed_in_generation IS NULL THEN NULL
+                           WHEN e.source_table <> ALL (r.fixed_sources) THEN NULL
+                           WHEN deadletters_is_awaited_from(f.group_id, r.fixed_in_generation, e.source_table)
+                               THEN (e.last_seen_by_build ->> r.fixed_in_generation)::timestamptz END
+                       END) AS regressed_at
+              FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, source_table text,
+                   first timestamptz, last timestamptz, last_seen_by_build jsonb)
               JOIN deadletters_group_fingerprints f ON f.fingerprint = e.fingerprint AND f.version = e.version
               JOIN deadletters_failure_groups r ON r.group_id = f.group_id
              GROUP BY f.group_id) s

@@ -47,7 +47,7 @@ LANGUAGE sql STABLE AS $$
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
            WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
                 SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
-                 WHERE a.build <> '' AND NOT EXISTS (SELECT FROM deadletters_generations n WHERE n.build = a.build))
+                 WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
                THEN 'awaits_build'
            WHEN g.muted_until_count > g.letters THEN 'awaits_letter_count'
            WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'

@@ -11,10 +11,11 @@
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
 --     build dead-lettered it, or to any service if that build is unknown. An imported letter is replayed only if its
 --     group is marked as fixed in this build.
+--   * The build is one of the letter's source, or of this project (p_source is '') if the source follows the project.
 --
 -- "recovery_status + 0" stops the planner from scanning all open letters instead of the group's. Takes no locks.
-CREATE FUNCTION deadletters_replayable_letters(p_group uuid, p_build text, p_now timestamptz) RETURNS SETOF uuid
-LANGUAGE sql STABLE AS $$
+CREATE FUNCTION deadletters_replayable_letters(p_group uuid, p_build text, p_source text, p_now timestamptz)
+RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
     SELECT l.dead_letter_id
       FROM deadletters_failure_groups g
       JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
@@ -30,42 +31,46 @@ LANGUAGE sql STABLE AS $$
                l.dead_letter_id, l.cause, l.failure_reason, l.recovery_attempts, l.dead_lettered_at)))
        AND EXISTS (
            SELECT FROM deadletters_generations b
-            WHERE b.build = p_build
+            WHERE b.build = p_build AND b.source = p_source AND p_source IN ('', l.source_table)
               AND CASE
                   WHEN l.origin IS NOT NULL THEN g.state = 'fixed' AND l.destination IS NOT NULL
+                      AND (p_source <> '' OR deadletters_follows_project(l.source_table))
                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                   WHEN l.source_table = 'wh_outbox' THEN
-                      NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation)
-                      OR EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.service = b.service)
+                      NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
+                      OR EXISTS (SELECT FROM deadletters_generations o
+                                  WHERE o.build = l.generation AND o.service = b.service AND o.source = '')
                   ELSE b.types @> ARRAY[l.message_type] END)
 $$;
 
 -- Returns the next p_limit groups after p_after in id order. is_due: the group has replayable letters and no replay run
--- on this build. JIT is off because compiling takes longer than the query.
+-- on this build of the project. JIT is off because compiling takes longer than the query.
 CREATE FUNCTION deadletters_groups_to_replay(p_build text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
-                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay')
-           AND EXISTS (SELECT FROM deadletters_replayable_letters(g.group_id, p_build, p_now))
+                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay' AND r.replay_source = '')
+           AND EXISTS (SELECT FROM deadletters_replayable_letters(g.group_id, p_build, '', p_now))
       FROM (SELECT group_id FROM deadletters_failure_groups WHERE group_id > p_after ORDER BY group_id LIMIT p_limit) g
      ORDER BY g.group_id
 $$;
 
--- Returns up to p_limit groups that are marked as fixed in a build and still need a replay on it.
-CREATE FUNCTION deadletters_fixed_groups_to_replay(p_build text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
-RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
+-- Returns up to p_limit groups that are marked as fixed in a build of p_source and still need a replay on it.
+CREATE FUNCTION deadletters_fixed_groups_to_replay(
+    p_build text, p_source text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id
       FROM deadletters_failure_groups g
      WHERE g.state = 'fixed' AND g.fixed_in_generation = p_build
        AND NOT EXISTS (SELECT FROM deadletters_recovery_runs r
-                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay')
-       AND EXISTS (SELECT FROM deadletters_replayable_letters(g.group_id, p_build, p_now))
+                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay'
+                      AND r.replay_source = p_source)
+       AND EXISTS (SELECT FROM deadletters_replayable_letters(g.group_id, p_build, p_source, p_now))
      ORDER BY g.group_id
      LIMIT p_limit
 $$;
 
--- Creates or refreshes builds. A service's first build needs no replay, unless there are letters from other builds.
+-- Creates or refreshes the project's builds. A service's first build needs no replay, unless there are letters from other builds.
 --
 -- p_builds: array of {service, build, types, perspectives}.
 -- Returns their ids. Locks: the builds, ordered by service and name.
@@ -76,13 +81,13 @@ RETURNS TABLE (id bigint) LANGUAGE sql AS $$
     SELECT b.service, b.build, b.types, b.perspectives, p_now, p_now, s.replay_ended_at
       FROM jsonb_to_recordset(p_builds) AS b(service text, build text, types text[], perspectives text[])
      CROSS JOIN LATERAL (
-           SELECT CASE WHEN EXISTS (SELECT FROM deadletters_generations o WHERE o.service = b.service) THEN NULL
+           SELECT CASE WHEN EXISTS (SELECT FROM deadletters_generations o WHERE o.service = b.service AND o.source = '') THEN NULL
                        WHEN EXISTS (SELECT FROM wh_dead_letters l
                                      WHERE l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
                                        AND l.generation <> b.build) THEN NULL
                        ELSE p_now END AS replay_ended_at) s
      ORDER BY b.service, b.build
-    ON CONFLICT (service, build) DO UPDATE
+    ON CONFLICT (service, build, source) DO UPDATE
        SET last_seen_at = greatest(k.last_seen_at, excluded.last_seen_at),
            types = ARRAY(SELECT unnest(k.types) UNION SELECT unnest(excluded.types) ORDER BY 1),
            perspectives = ARRAY(SELECT unnest(k.perspectives) UNION SELECT unnest(excluded.perspectives) ORDER BY 1)

@@ -5,10 +5,10 @@ from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Exists, Q, QuerySet
+from django.db.models import BooleanField, Func, Q, QuerySet, Value
 
 from deadletters.core.db import fetch_all
-from deadletters.models import Generation, RecoveryRun, RemoteSource
+from deadletters.models import Generation, RecoveryRun
 
 SOURCE_GROUPS = """
 SELECT f.group_id, min(s.first_seen_at) AS first_seen_at, max(s.last_seen_at) AS last_seen_at,
@@ -65,13 +65,12 @@ def get_changes(source: str, since: datetime, *, limit: int, group_ids: list[UUI
 def get_builds(source: str | None) -> QuerySet[Generation]:
     """Return the builds that concern a source, or all builds.
 
-    A remote source has only those that its workers report. Other sources also have the builds of this project.
+    Those are its own and, if it follows this project (see `sql/builds.sql`), the project's.
     """
     if source is None:
         return Generation.objects.all()
-    is_local = ~Exists(RemoteSource.objects.filter(name=source))
-    of_project = ~Q(service__in=RemoteSource.objects.values("name"))
-    return Generation.objects.filter(Q(service=source) | (of_project & is_local))
+    follows_project = Func(Value(source), function="deadletters_follows_project", output_field=BooleanField())
+    return Generation.objects.filter(Q(source=source) | Q(follows_project, source=""))
 
 
 def get_runs(source: str | None) -> QuerySet[RecoveryRun]:

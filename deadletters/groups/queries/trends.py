@@ -4,12 +4,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.utils import timezone
 from django.utils.translation import gettext_noop
 
+from deadletters.conf import conf
 from deadletters.core.charts import DAY, HOUR, MINUTE, Axis, BarChart, Bucket, Mark, build_bar_chart
 from deadletters.groups.queries import counts, sources
-from deadletters.models import FailureGroup
+from deadletters.models import FailureGroup, Generation, GroupCount, GroupFingerprint
 from queues.conf import UNVERSIONED
 
 HEIGHT = 150
@@ -56,19 +58,27 @@ def choose_span(spans: Sequence[Span], name: str, last_seen_at: datetime, *, now
 def get_group_trend(group: FailureGroup, span: Span, *, now: datetime, source: str | None = None) -> BarChart:
     """Return the chart of one group, for one of `GROUP_SPANS`."""
     axis = span.axis(now)
-    return _build_chart(counts.get_hourly_counts([group.pk], axis.start, source)[group.pk], axis, source)
+    fingerprints = GroupFingerprint.objects.filter(group=group).values("fingerprint")
+    group_sources = GroupCount.objects.filter(fingerprint__in=fingerprints).values("source_table")
+    builds = sources.get_builds(source).filter(Q(source="") | Q(source__in=group_sources))
+    return _build_chart(counts.get_hourly_counts([group.pk], axis.start, source)[group.pk], axis, builds)
 
 
 def get_overall_trend(span: Span, *, now: datetime, source: str | None = None) -> BarChart:
     """Return the chart of all groups combined."""
     axis = span.axis(now)
     get_totals = counts.get_minute_totals if span.step == MINUTE else counts.get_hourly_totals
-    return _build_chart(get_totals(axis.start, source), axis, source)
+    return _build_chart(get_totals(axis.start, source), axis, sources.get_builds(source))
 
 
-def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, source: str | None) -> BarChart:
+def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation]) -> BarChart:
     buckets = [Bucket(at=at, counts={generation or "–": failures}) for at, generation, failures in failure_counts]
-    named_builds = sources.get_builds(source).exclude(build=UNVERSIONED)
+    # A connector, such as the one for Celery, may run this project's builds. One deploy gets one marker.
+    in_project = Exists(builds.filter(source="", build=OuterRef("build")))
+    named_builds = builds.exclude(build=UNVERSIONED).exclude(in_project, source__in=list(conf().connectors))
     deploys = named_builds.filter(first_seen_at__gte=axis.start).order_by("-first_seen_at")[:MAX_MARKS]
-    marks = [Mark(at=deploy.first_seen_at, label=deploy.build) for deploy in deploys]
+    marks = [
+        Mark(at=deploy.first_seen_at, label=f"{deploy.build} ({deploy.source})" if deploy.source else deploy.build)
+        for deploy in deploys
+    ]
     return build_bar_chart(buckets, axis, height=HEIGHT, marks=marks)

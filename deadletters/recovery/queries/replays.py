@@ -1,5 +1,6 @@
 """Find the letters to replay on a new build, and summarise past replays. See `sql/replays.sql`."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from uuid import UUID
@@ -12,9 +13,9 @@ from deadletters.groups.queries.sources import get_builds
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryRun, RunKind
 
 
-def replayable_letters(group_id: UUID, build: str) -> QuerySet[DeadLetter]:
-    """Return the letters of a group that are eligible for a replay on a build."""
-    eligible = RawSQL("SELECT * FROM deadletters_replayable_letters(%s, %s, now())", [group_id, build])
+def replayable_letters(group_id: UUID, build: str, source: str = "") -> QuerySet[DeadLetter]:
+    """Return the letters of a group that are eligible for a replay on a build of a source or of the project."""
+    eligible = RawSQL("SELECT * FROM deadletters_replayable_letters(%s, %s, %s, now())", [group_id, build, source])
     return DeadLetter.objects.filter(dead_letter_id__in=eligible)
 
 
@@ -26,12 +27,10 @@ def groups_to_replay(build: str, after: UUID | None, limit: int) -> tuple[Sequen
     return [group_id for group_id, is_due in rows if is_due], (rows[-1][0] if len(rows) == limit else None)
 
 
-def fixed_groups_to_replay(build: str, limit: int) -> Sequence[UUID]:
-    """Return groups that are marked as fixed in a build and have not been replayed on it."""
-    return [
-        group_id
-        for (group_id,) in fetch_all("SELECT * FROM deadletters_fixed_groups_to_replay(%s, %s)", [build, limit])
-    ]
+def fixed_groups_to_replay(build: str, source: str, limit: int) -> Sequence[UUID]:
+    """Return groups that are marked as fixed in a build and have not been replayed on it for a source."""
+    rows = fetch_all("SELECT * FROM deadletters_fixed_groups_to_replay(%s, %s, %s)", [build, source, limit])
+    return [group_id for (group_id,) in rows]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,18 +47,19 @@ class ReplaySummary:
 
 
 def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Sequence[ReplaySummary]:
-    """Summarise the latest builds, or a source's, newest first. Services that share a build name share its counts."""
+    """Summarise the latest builds, or a source's, newest first. The project's services share a build's counts."""
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation__in=builds).order_by()
-    run_counts = dict(runs.values_list("generation").annotate(count=Count("*")))
-    items = RecoveryItem.objects.filter(run__in=runs).order_by().values_list("run__generation", "state")
-    item_counts = {(build, state): count for build, state, count in items.annotate(count=Count("*"))}
+    run_counts = Counter(runs.values_list("replay_source", "generation"))
+    items = RecoveryItem.objects.filter(run__in=runs).order_by()
+    rows = items.values_list("run__replay_source", "run__generation", "state").annotate(count=Count("*"))
+    item_counts = {(source, build, state): count for source, build, state, count in rows}
     return [
         ReplaySummary(
             generation=generation,
-            groups=run_counts.get(generation.build, 0),
-            totals={state: item_counts.get((generation.build, state), 0) for state in ItemState},
+            groups=run_counts[generation.source, generation.build],
+            totals={state: item_counts.get((generation.source, generation.build, state), 0) for state in ItemState},
         )
         for generation in generations
     ]

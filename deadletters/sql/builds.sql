@@ -1,0 +1,51 @@
+-- Which builds concern which letters. A group can have letters from several sources, and two sources can both call a
+-- build "1.2". In deadletters_generations, the source '' stands for this project's own workers.
+
+-- Returns true if a source's letters are handled by this project's builds. That is so unless the source has workers of
+-- its own, or its latest build is one that this project never had. Takes no locks.
+CREATE FUNCTION deadletters_follows_project(p_source text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)
+       AND NOT EXISTS (SELECT FROM deadletters_source_workers w WHERE w.source = p_source)
+       AND (SELECT EXISTS (SELECT FROM deadletters_generations p WHERE p.source = '' AND p.build = b.build)
+              FROM deadletters_generations b WHERE b.source = p_source ORDER BY b.last_seen_at DESC LIMIT 1) IS NOT FALSE
+$$;
+
+-- Returns true if a build has been deployed where a source's letters are handled. Takes no locks.
+CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (SELECT FROM deadletters_generations b
+                    WHERE b.build = p_build
+                      AND (b.source = p_source OR (b.source = '' AND deadletters_follows_project(p_source))))
+$$;
+
+-- Returns false if the build that a group waits for must be another source's: other sources have failed on other
+-- builds, and this one has not. In a group with too many letters to tell, returns true. Takes no locks.
+CREATE FUNCTION deadletters_is_awaited_from(p_group uuid, p_build text, p_source text) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM deadletters_group_fingerprints f JOIN deadletters_group_counts c USING (fingerprint, version)
+                    WHERE f.group_id = p_group AND c.source_table <> p_source AND c.n > 0) THEN
+        RETURN true;
+    END IF;
+    RETURN (
+        SELECT count(*) = 10000 OR bool_or(l.is_same) FILTER (WHERE l.has_other_build) IS NOT FALSE
+          FROM (SELECT l.source_table = p_source
+                       OR (l.origin IS NULL AND deadletters_follows_project(p_source)) AS is_same,
+                       EXISTS (SELECT FROM deadletters_occurrences o
+                                WHERE o.dead_letter_id = l.dead_letter_id AND o.generation <> p_build) AS has_other_build
+                  FROM deadletters_group_fingerprints f
+                  JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
+                 WHERE f.group_id = p_group LIMIT 10000) l);
+END $$;
+
+-- Returns true if a build that a group waits for has been deployed by one of the group's sources.
+--
+-- p_sources: only these sources count, unless it is NULL. Takes no locks.
+CREATE FUNCTION deadletters_has_reached_group(p_group uuid, p_build text, p_sources text[]) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+    SELECT coalesce(bool_or(CASE WHEN deadletters_has_deployed(s.name, p_build)
+                                 THEN deadletters_is_awaited_from(p_group, p_build, s.name) ELSE false END),
+                    deadletters_has_deployed('', p_build))
+      FROM (SELECT DISTINCT c.source_table AS name
+              FROM deadletters_group_fingerprints f JOIN deadletters_group_counts c USING (fingerprint, version)
+             WHERE f.group_id = p_group AND (c.source_table = ANY (p_sources)) IS NOT FALSE) s
+$$;

@@ -1,0 +1,168 @@
+"""The builds of remote sources and connectors concern only their own letters."""
+
+from datetime import timedelta
+
+import pytest
+from django.db.models import F
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from deadletters.common.failures.failure import Failure
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.storage import store_messages
+from deadletters.groups.queries import trends
+from deadletters.groups.services import change_group
+from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryRun, RemoteSource, SourceWorker
+from deadletters.recovery import builds
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.reports.overview import get_latest_builds
+from tests.support.claims import report_worker
+from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
+from tests.support.factories import create_user
+
+pytestmark = pytest.mark.django_db
+
+FIXED = {"state": "fixed", "fixed_in_generation": "1.2"}
+OTHER_ERROR = Failure(message="KeyError: something else")
+
+
+@pytest.fixture(autouse=True)
+def sources(settings):
+    settings.DEADLETTERS = {"CONNECTORS": {"partner": WEBHOOK_CONFIG}}
+    RemoteSource.objects.bulk_create([RemoteSource(name="billing"), RemoteSource(name="shop")])
+
+
+def fail(source, build, **fields):
+    (stored,) = store_messages(load_all_connectors()[source], [build_message(build=build, **fields)])
+    builds.check()
+    return DeadLetter.objects.get(pk=stored.dead_letter_id)
+
+
+def triage(changes):
+    group = FailureGroup.objects.get()
+    change_group(group_id=group.pk, user=create_user("lea", "Leads"), changes=changes)
+    return group
+
+
+def deploy_project(build):
+    report_worker("billing", generation=build, types=[], perspectives={})
+
+
+def replay():
+    """Check the builds, and return the sources of the letters that have been sent."""
+    builds.check()
+    RecoveryRun.objects.update(starts_at=Now())
+    dispatch_runs(5)
+    return sorted(DeadLetter.objects.filter(recoveries_total__gt=0).values_list("source_table", flat=True))
+
+
+@pytest.mark.parametrize("old_build", ["1.1", ""])
+def test_replay_waits_for_all_workers_of_the_letters_source(old_build):
+    fail("billing", old_build)
+    triage(FIXED)
+    deploy_project("1.2")
+    create_worker("shop", build="1.2")
+    assert replay() == []
+
+    old = create_worker("billing", build=old_build)
+    create_worker("billing", build="1.2")
+    assert replay() == []
+
+    SourceWorker.objects.filter(pk=old.pk).update(is_stopped=True)
+    assert replay() == ["billing"]
+    assert builds.check() == 0
+
+
+def test_replay_waits_while_workers_reconnect_after_an_outage():
+    fail("billing", "1.1")
+    triage(FIXED)
+    create_worker("billing", build="1.2", first_seen_at=Now() - timedelta(hours=1))
+    assert replay() == []
+
+    SourceWorker.objects.update(connected_since=F("connected_since") - timedelta(minutes=2))
+    assert replay() == ["billing"]
+
+
+def test_each_source_of_a_group_is_replayed_on_its_own_build():
+    fail("billing", "1.1"), fail("shop", "1.1")
+    triage(FIXED)
+
+    create_worker("shop", build="1.2")
+    assert replay() == ["shop"]
+    create_worker("billing", build="1.2")
+    assert replay() == ["billing", "shop"]
+
+
+def test_build_that_a_report_names_replays_its_connectors_letters():
+    fail("partner", "1.1")
+    triage(FIXED)
+    deploy_project("1.2")
+    assert replay() == []
+
+    fail("partner", "1.2", failure=OTHER_ERROR)
+    assert replay() == ["partner"]
+
+
+@pytest.mark.parametrize("build", ["", "1.1"])
+def test_connector_without_builds_of_its_own_follows_the_project(build):
+    builds.register(service="billing", build="1.1", types=[])
+    fail("partner", build)
+    triage(FIXED)
+    create_worker("shop", build="1.2")
+    assert replay() == []
+
+    deploy_project("1.2")
+    assert replay() == ["partner"]
+
+
+def test_mute_ends_with_the_build_of_the_letters_source(sql):
+    letter = fail("billing", "1.1")
+    fail("shop", "1.2")
+    group = triage({"muted_until_generation": "1.2"})
+    deploy_project("1.2")
+
+    def get_mutes():
+        builds.check()
+        group.refresh_from_db()
+        (row,) = sql("SELECT restriction FROM deadletters_get_restriction(%s, now())", letter.pk)
+        return group.muted_until_generation, row["restriction"]
+
+    assert get_mutes() == ("1.2", "awaits_build")
+    create_worker("billing", build="1.2")
+    assert get_mutes() == (None, None)
+
+
+def test_only_the_fixed_source_can_regress_on_the_build():
+    fail("billing", "1.1")
+    triage(FIXED)
+
+    fail("shop", "1.2")
+    assert FailureGroup.objects.get().state == "fixed"
+    fail("billing", "1.2")
+    assert FailureGroup.objects.get().state == "regressed"
+
+
+def test_builds_with_one_name_are_registered_for_each_source():
+    deploy_project("1.2")
+    for source, build in [("billing", "1.2"), ("billing", "1.2"), ("shop", "")]:
+        create_worker(source, build=build)
+
+    builds.check(), builds.check()
+
+    assert sorted(Generation.objects.values_list("source", "service")) == [("", "billing"), ("billing", "billing")]
+
+
+def test_charts_mark_the_deploys_of_the_sources_that_they_show():
+    deploy_project("p1")
+    fail("billing", "1.1"), fail("partner", "p1", failure=OTHER_ERROR)
+    create_worker("shop", build="1.2")
+    builds.check()
+    group, span, now = FailureGroup.objects.get(title="ValueError"), trends.GROUP_SPANS[0], timezone.now()
+
+    def get_labels(chart):
+        return sorted(mark.label.partition(",")[0] for mark in chart.marks)
+
+    assert get_labels(trends.get_overall_trend(span, now=now)) == ["1.1 (billing)", "1.2 (shop)", "p1"]
+    assert get_labels(trends.get_overall_trend(span, now=now, source="shop")) == ["1.2 (shop)"]
+    assert get_labels(trends.get_group_trend(group, span, now=now)) == ["1.1 (billing)", "p1"]
+    assert [build.is_live for build in get_latest_builds("shop")] == [True]
