@@ -190,7 +190,8 @@ def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str
     """Return the recoveries that no worker holds, as rows of `source`, `queue`, `count` and `oldest_at`."""
     rows = _get_rows(source).filter(Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
     groups = rows.values("source", queue=KT("event_data__destination")).order_by("source", "queue")
-    return groups.annotate(count=Count("*"), oldest_at=Min("created_at"))
+    counts: QuerySet[OutboxMessage, dict[str, Any]] = groups.annotate(count=Count("*"), oldest_at=Min("created_at"))
+    return counts
 
 
 def _get_rows(source: str | None = None) -> QuerySet[Any]:
