@@ -29,6 +29,7 @@ plugins:
       handlers:
         python:
           options:
+            preload_modules: [deadletters]
             heading_level: 3
             show_root_heading: true
             show_root_full_path: false
