@@ -28,7 +28,7 @@ _LIBRARY_PATH = re.compile(
     r"|[\\/]lib(?:64)?[\\/]python\d[\d.]*t?[\\/]"
     r"|[\\/]Python\d+[\\/]Lib[\\/]"
     r"|(?:^|[\\/])queues[\\/](?:core|drainer|store|transports)(?:[\\/]|\.py)"
-    r"|(?:^|[\\/])deadletters[\\/]common[\\/]"
+    r"|(?:^|[\\/])deadletters.common[\\/]"
     r"|^<"
 )
 _PACKAGE_PATH = re.compile(r".*[\\/](?:site|dist)-packages[\\/](?P<package>[^\\/]+)[\\/]")
