@@ -5,7 +5,8 @@
 --   * The letter is open or held by its policy. No operator has held or muted it or its group.
 --   * It has no warnings.
 --   * The group is not marked as fixed in another build.
---   * If it is marked as fixed in this build, the user who did that could recover the letters of this source.
+--   * The fix of a user with limited permissions applies only to their sources. The other letters stay out of the
+--     replay that it sets off, and on other builds they are treated as if the group were not fixed.
 --   * The letter has been neither replayed nor dead-lettered on this build.
 --   * Its policy is automatic, or its group is marked as fixed in this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
@@ -20,20 +21,21 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
       FROM deadletters_failure_groups g
       JOIN deadletters_group_fingerprints f ON f.group_id = g.group_id
       JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
-     WHERE g.group_id = p_group AND (g.state <> 'fixed' OR g.fixed_in_generation = p_build)
-       AND (g.state <> 'fixed' OR (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE)
+     CROSS JOIN LATERAL (
+           SELECT g.state = 'fixed' AND (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS applies) fix
+     WHERE g.group_id = p_group AND fix.applies = (g.state = 'fixed' AND g.fixed_in_generation = p_build)
        AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
        AND (SELECT r.restriction FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
        AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND NOT EXISTS (SELECT FROM deadletters_occurrences e
                         WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)
-       AND (g.state = 'fixed' OR EXISTS (SELECT FROM deadletters_evaluate_policy(
+       AND (fix.applies OR EXISTS (SELECT FROM deadletters_evaluate_policy(
                l.dead_letter_id, l.cause, l.failure_reason, l.recovery_attempts, l.dead_lettered_at)))
        AND EXISTS (
            SELECT FROM deadletters_generations b
             WHERE b.build = p_build AND b.source = p_source AND p_source IN ('', l.source_table)
               AND CASE
-                  WHEN l.origin IS NOT NULL THEN g.state = 'fixed' AND l.destination IS NOT NULL
+                  WHEN l.origin IS NOT NULL THEN fix.applies AND l.destination IS NOT NULL
                       AND (p_source <> '' OR deadletters_follows_project(l.source_table))
                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                   WHEN l.source_table = 'wh_outbox' THEN

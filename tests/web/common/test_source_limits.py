@@ -403,6 +403,17 @@ def test_fix_replays_only_sources_that_its_user_may_recover(stranger, admin_user
     assert set(replays.replayable_letters(group.pk, "build-2")) == {own, other}
 
 
+def test_fix_leaves_the_letters_of_other_sources_to_their_policy(member):
+    group = get_group(create_in_group(INBOX))
+    change_group(group_id=group.pk, user=member, changes=FIXED)
+    automatic, _manual = create_in_group(OUTBOX), create_in_group(OUTBOX, cause="terminal")
+    for build in ("build-2", "build-3"):
+        Generation.objects.create(service="shop", build=build, types=[automatic.message_type])
+
+    assert automatic not in replays.replayable_letters(group.pk, "build-2")
+    assert list(replays.replayable_letters(group.pk, "build-3")) == [automatic]
+
+
 @pytest.mark.parametrize("destination", ["connector:billing", "connector:remote:billing"])
 def test_recovery_in_the_outbox_belongs_to_the_source_of_its_letter(stranger, viewer, destination):
     outbox_user, billing_user = join(stranger, [OUTBOX]), join(viewer, ["billing"])
