@@ -109,6 +109,8 @@ _FIELD_LABELS = {
     "operator_disposition": gettext_lazy("decision"),
     "fixed_in_generation": gettext_lazy("fixed in build"),
     "muted_until_generation": gettext_lazy("muted until build"),
+    "suffix": gettext_lazy("end of the token"),
+    "grace_hours": gettext_lazy("hours until older tokens expire"),
     "muted_until_count": gettext_lazy("muted until letter count"),
 }
 _FIELD_CHOICES: dict[str, type[Choices]] = {

@@ -1,21 +1,27 @@
 """The state of each source, for the Sources page."""
 
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Any
 
 from django.db.models import Sum
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
+from deadletters.common.text import escape_controls
 from deadletters.connectors import Connector
 from deadletters.connectors.registry import get_connectors, load_all_connectors
+from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.workers import WorkerSummary, has_workers, list_workers, summarize_workers
 from deadletters.models import ConnectorState, GroupDelta, RecoveryStatus, SourceCount, SourceToken, SourceWorker
+from queues.core.redaction import mask_and_truncate
 
 SILENT_AFTER = timedelta(minutes=5)
 """How long a connector may go without an import before it is reported."""
+MAX_LISTED_QUEUES = 10
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,6 +32,7 @@ class SourceRow:
         connector: None for a source that has imported letters but is not configured, such as a file.
         summary: None unless the source has workers that send heartbeats.
         workers: The result of `list_workers`.
+        unclaimed: The number of recoveries that wait for each queue that no live worker consumes.
         has_token: A token of the source is valid.
     """
 
@@ -33,7 +40,8 @@ class SourceRow:
     connector: Connector | None
     state: ConnectorState
     summary: WorkerSummary | None
-    workers: Sequence[SourceWorker]
+    workers: Sequence[Any]
+    unclaimed: Mapping[str, int]
     has_token: bool
     open: int
     redelivered: int
@@ -48,6 +56,13 @@ class SourceRow:
         """The distinct sentences about the source's problems."""
         warnings = [*self.state.warnings]
         warnings += [text for worker in self.workers if worker.is_live for text in worker.warnings]
+        for queue, count in list(self.unclaimed.items())[:MAX_LISTED_QUEUES]:
+            message = ngettext(
+                "%(count)s recovery is waiting for the queue “%(queue)s”, which no live worker consumes.",
+                "%(count)s recoveries are waiting for the queue “%(queue)s”, which no live worker consumes.",
+                count,
+            )
+            warnings.append(message % {"count": f"{count:,}", "queue": escape_controls(mask_and_truncate(queue, 200))})
         if self.is_remote and not self.has_token:
             warnings.append(_("This source has no valid token, so its workers cannot connect."))
         if self.is_remote and self.name in get_connectors():
@@ -99,6 +114,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
         counts[name, status] += int(total)
     with_workers = [name for name in names if has_workers(connectors.get(name))]
     summaries, workers = summarize_workers(), list_workers(with_workers)
+    unclaimed = _count_unclaimed(only)
     with_token = set(SourceToken.objects.valid().values_list("source", flat=True))
 
     return [
@@ -108,6 +124,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
             state=states.get(name) or ConnectorState(name=name, imported_count=0, warnings={}),
             summary=summaries[name] if name in with_workers else None,
             workers=workers[name],
+            unclaimed=unclaimed[name],
             has_token=name in with_token,
             open=counts[name, RecoveryStatus.PENDING],
             redelivered=counts[name, RecoveryStatus.REDELIVERED],
@@ -115,3 +132,16 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
         )
         for name in names
     ]
+
+
+def _count_unclaimed(only: str | None) -> Mapping[str, Mapping[str, int]]:
+    """Return, by source and queue, the number of recoveries that no live worker will claim."""
+    unclaimed: dict[str, dict[str, int]] = defaultdict(dict)
+    if waiting := list(count_waiting(only)):
+        workers = SourceWorker.objects.live().filter(source__in={row["source"] for row in waiting})
+        rows = workers.values_list("source", "destinations").distinct()
+        consumed = {(source, queue) for source, queues in rows for queue in queues}
+        for row in waiting:
+            if (row["source"], row["queue"]) not in consumed:
+                unclaimed[row["source"]][row["queue"]] = row["count"]
+    return unclaimed

@@ -3,6 +3,7 @@
 import secrets
 from datetime import timedelta
 from hashlib import sha256
+from typing import Any
 
 from django.db.models import Q
 from django.db.models.functions import Now
@@ -29,12 +30,13 @@ def authenticate(token: str) -> RemoteSource | None:
         return None
     tokens = SourceToken.objects.valid().filter(digest=_hash(token))
     is_fresh = Q(last_used_at__gt=Now() - _USE_PRECISION)
-    row = tokens.select_related("source").annotate(is_fresh=is_fresh).first()
+    row: Any = tokens.select_related("source").annotate(is_fresh=is_fresh).first()
     if row is None:
         return None
     if not row.is_fresh:
         tokens.exclude(is_fresh).update(last_used_at=Now())
-    return row.source
+    source: RemoteSource = row.source
+    return source
 
 
 def _hash(token: str) -> str:

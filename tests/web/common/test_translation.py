@@ -50,6 +50,7 @@ DATA = (
     *("erasure request", "night shift", "night", "day", "deploying", "refunded"),
     *("shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
+    *("billing", "retired"),
 )
 """Text that comes from the test data."""
 
@@ -62,6 +63,7 @@ LANGUAGE_NEUTRAL = (
     "https",
     r"build-\d",
     r"[0-9a-f-]{8,}",
+    r"[0-9a-f]{4}",
     r"\d+\xa0(?:bytes|KB)",
     r"Ensure this value has at \w+ \d+ characters \(it has \d+",
     "Enter a whole number",

@@ -22,6 +22,7 @@ from deadletters.connectors.remote import services
 from deadletters.connectors.remote.tokens import authenticate
 from deadletters.connectors.storage import store_messages
 from deadletters.connectors.workers import MAX_LISTED
+from deadletters.letters.services import recover
 from deadletters.models import (
     DeadLetter,
     OperatorAction,
@@ -33,6 +34,7 @@ from deadletters.models import (
 from tests.support.connectors import build_message, configure_memory_connector, create_worker
 from tests.support.factories import create_user
 from tests.support.html import HTMX, get_form_data, get_text, select, select_one
+from tests.support.protocol import RemoteWorker
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -206,6 +208,25 @@ def test_state_follows_the_workers(client, token, workers, expected):
         create_worker("billing", **fields)
 
     assert get_health(client) == expected
+
+
+def test_recovery_for_a_queue_without_a_live_worker_needs_attention(client, lea, token):
+    worker = RemoteWorker("billing")
+    worker.beat(destinations=["default"])
+    create_worker("billing", HOUR, destinations=["mail"])
+    create_worker("shop", destinations=["mail"])
+    for queue in ("default", "mail"):
+        recover(dead_letter_id=worker.fail(id=queue, destination=queue).pk, user=lea)
+
+    assert "mail" in get_text(select_one(client.get(PAGE), "[data-health=warning] [role=note]"))
+    worker.beat(destinations=["default", "mail"])
+    assert get_health(client) == "ok"
+
+
+def test_counts_of_a_source_without_letters_link_to_empty_lists(client, token):
+    links = select(client.get(PAGE), ".connector a[href*=letters]")
+
+    assert [client.get(link["href"]).status_code for link in links] == [200] * 3
 
 
 def test_source_without_a_valid_token_needs_attention(client, lea, token):
