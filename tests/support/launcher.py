@@ -2,8 +2,15 @@
 
 import socket
 import subprocess
+import sys
 import time
-from collections.abc import Callable
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
+from deadletters.standalone.embedded.services import create_services
 
 TIMEOUT_SECONDS = 60
 Starter = Callable[..., subprocess.Popen[str]]
@@ -20,3 +27,27 @@ def wait_until(condition: Callable[[], object], description: str) -> None:
 def get_free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as server:
         return server.getsockname()[1]
+
+
+def get_web_command(port: int) -> list[str]:
+    """Return the command of a server like that of `deadletters web`, which does not collect the static files first."""
+    options = f"--interface wsgi --port {port} --blocking-threads 8 --log-level warning"
+    return [sys.executable, "-m", "granian", *options.split(), "deadletters.standalone.wsgi:application"]
+
+
+def is_healthy(url: str) -> bool:
+    """Return whether the dashboard at this URL, which ends in a slash, serves requests."""
+    with suppress(OSError), urllib.request.urlopen(f"{url}healthz", timeout=TIMEOUT_SECONDS):
+        return True
+    return False
+
+
+@contextmanager
+def run_broker(directory: Path) -> Iterator[str]:
+    """Start another Valkey, and yield its URL."""
+    services = create_services(DataPaths(data=make_data_dir(directory)), database=False, broker=True)
+    try:
+        services.start()
+        yield services.environment["CELERY_BROKER_URL"]
+    finally:
+        services.stop()

@@ -1,6 +1,7 @@
 """Fixtures that deploy the sample project."""
 
 import os
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -9,8 +10,27 @@ from typing import Any
 import pytest
 from django.db import connection
 
+from deadletters.connectors.remote.tokens import issue_token
+from deadletters.models import RemoteSource
+from tests.support.host_project import create_database
+from tests.support.launcher import get_free_port, get_web_command, is_healthy
+from tests.support.workers import ROOT, database_url, eventually
 from tests.system.celery.deployment import OLDEST_CELERY, Deployment
 from tests.system.celery.setups import Setup
+
+
+@pytest.fixture(scope="package")
+def dashboard_url(django_db_setup: None) -> Iterator[str]:
+    """Start a web server on the test database, for the set-ups that report over HTTP."""
+    port = get_free_port()
+    url = f"http://127.0.0.1:{port}/"
+    environment = os.environ | {"DJANGO_SETTINGS_MODULE": "tests.settings", "DATABASE_URL": database_url()}
+    with subprocess.Popen(get_web_command(port), env=environment, cwd=ROOT) as server:
+        try:
+            eventually(lambda: is_healthy(url), "the web server answers")
+            yield url
+        finally:
+            server.terminate()
 
 
 @pytest.fixture
@@ -29,16 +49,29 @@ def deploy(request: Any, transactional_db: None, tmp_path: Path, settings: Any) 
             return request.getfixturevalue("sqs_url").replace("http://", "sqs://test:test@")
         return settings.CELERY_BROKER_URL
 
-    def start(setup: Setup, *, captures: bool = True, has_routes: bool = False, **changes: Any) -> Deployment:
-        """`changes` are further Django settings, or in lower case, options of the connector."""
+    def start(setup: Setup, *, captures: bool = True, source: str = "shop", **options: Any) -> Deployment:
+        """`source` is used only over HTTP. `options` are those of `Deployment`."""
         if not settings.CELERY_BROKER_URL.startswith("redis+socket://"):
             pytest.skip("These tests need the embedded Valkey")
         if setup.version == "oldest" and not (OLDEST_CELERY / "celery").exists():
             assert "CI" not in os.environ, "CI requires the oldest Celery"
             pytest.skip("The oldest Celery is not installed; run `make celery-oldest`")
-        directory = tmp_path / ("captured" if captures else "uncaptured")
+        directory = tmp_path / (source if captures else "uncaptured")
+        database, environment = connection.settings_dict["NAME"], {}
+        if setup.is_remote:
+            database = stack.enter_context(create_database()) if setup.has_django else None
+            environment = {
+                "DEADLETTERS_URL": request.getfixturevalue("dashboard_url"),
+                "DEADLETTERS_TOKEN": issue_token(RemoteSource.objects.get_or_create(name=source)[0]),
+            }
         deployment = Deployment(
-            setup, directory, get_broker_url(setup), captures=captures, has_routes=has_routes, **changes
+            setup,
+            directory,
+            get_broker_url(setup),
+            database=database,
+            environment=environment,
+            captures=captures,
+            **options,
         )
         return stack.enter_context(closing(deployment))
 

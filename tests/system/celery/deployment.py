@@ -30,12 +30,28 @@ class Deployment:
     """A worker and a client, with their own queues and ledger.
 
     Attributes:
+        database: The name of the project's database. Over HTTP, only django-celery-results needs one.
         exits: The status of each exit of the worker that was not asked for.
     """
 
     def __init__(
-        self, setup: Setup, directory: Path, broker_url: str, *, captures: bool, has_routes: bool, **changes: Any
+        self,
+        setup: Setup,
+        directory: Path,
+        broker_url: str,
+        *,
+        database: str | None,
+        environment: dict[str, str],
+        captures: bool,
+        has_routes: bool = False,
+        variables: dict[str, str] | None = None,
+        **changes: Any,
     ) -> None:
+        """`changes` are further settings, or in lower case, options of the capture.
+
+        `variables` override the environment of the first worker only.
+        """
+        self.database = database
         self.setup, self.directory, self.name = setup, directory, f"shop{uuid4().hex[:8]}"
         directory.mkdir()
         self.ledger = Ledger(directory)
@@ -48,6 +64,8 @@ class Deployment:
         self._backend_link = self._valkey_socket.with_name(self.name)
         self._backend_link.symlink_to(self._valkey_socket)
         backend_urls = {"redis": f"redis+socket://{self._backend_link}?client_name={self.name}", "django": "django-db"}
+        server = {key: connection.settings_dict[key] for key in ("ENGINE", "USER", "PASSWORD", "PORT")}
+        server["HOST"] = connection.settings_dict["HOST"] or connection.settings_dict["OPTIONS"].get("host", "")
         project = {
             "setup": setup,
             "name": self.name,
@@ -57,22 +75,22 @@ class Deployment:
             "broker_url": broker_url,
             "changes": changes,
             "backend_url": backend_urls.get(setup.backend.removesuffix("_down")),
-            "database": {key: connection.settings_dict[key] for key in ("ENGINE", "NAME", "USER", "PASSWORD", "PORT")}
-            | {"HOST": connection.settings_dict["HOST"] or connection.settings_dict["OPTIONS"].get("host", "")},
+            "database": {**server, "NAME": database} if database else {},
         }
         self._environment = {
             "PATH": os.environ["PATH"],
             "PYTHONPATH": os.pathsep.join(map(str, [OLDEST_CELERY, ROOT] if setup.version == "oldest" else [ROOT])),
-            "DJANGO_SETTINGS_MODULE": f"{__package__}.project.settings",
             "TEST_PROJECT": json.dumps(project),
             "TMPDIR": str(directory),
             "CELERY_SKIP_CHECKS": "1",
             "C_FORCE_ROOT": "1",  # Otherwise Celery refuses to accept pickle as root.
+            **({"DJANGO_SETTINGS_MODULE": f"{__package__}.project.settings"} if setup.has_django else {}),
+            **environment,
         }
         self._client = self._start(
             "client", f"{__package__}.project.client", stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
-        self._worker = self._start_worker()
+        self._worker = self._start_worker(variables)
 
     def call(self, command: str, *arguments: Any) -> Any:
         """Call a function of `project.client`, and return its result."""
@@ -113,10 +131,10 @@ class Deployment:
 
     @contextmanager
     def stop_backend(self) -> Iterator[None]:
-        """Take down the result backend. That of django-celery-results is also the database of the letters."""
+        """Take down the result backend. Except over HTTP, django-celery-results shares the letters' database."""
         with ExitStack() as stack:
             if self.setup.backend == "django_down":
-                stack.enter_context(stop_database())
+                stack.enter_context(stop_database(self.database))
             else:
                 self._backend_link.unlink()
                 stack.callback(self._backend_link.symlink_to, self._valkey_socket)
@@ -152,26 +170,26 @@ class Deployment:
                 pass
         self._backend_link.unlink()
 
-    def _start_worker(self) -> subprocess.Popen[bytes]:
+    def _start_worker(self, variables: dict[str, str] | None = None) -> subprocess.Popen[bytes]:
         options = f"--pool {self.setup.pool} --concurrency 3 --loglevel INFO --without-mingle --without-gossip"
         app = f"{__package__}.project.app"
-        return self._start("worker", "celery", "-A", app, "worker", *options.split(), "--without-heartbeat")
+        command = ["celery", "-A", app, "worker", *options.split(), "--without-heartbeat"]
+        return self._start("worker", *command, env=self._environment | (variables or {}))
 
-    def _start(self, name: str, *command: str, **streams: Any) -> subprocess.Popen[bytes]:
+    def _start(self, name: str, *command: str, **options: Any) -> subprocess.Popen[bytes]:
         with (self.directory / f"{name}.log").open("ab") as log:
             return subprocess.Popen(
                 [sys.executable, "-m", *command],
-                env=self._environment,
                 cwd=self.directory,
                 start_new_session=True,
-                **{"stdout": log, "stderr": log, **streams},
+                **{"env": self._environment, "stdout": log, "stderr": log, **options},
             )
 
 
 @contextmanager
-def stop_database() -> Iterator[None]:
-    """Refuse and end all connections to the test database, except the test's own."""
-    name = connection.settings_dict["NAME"]
+def stop_database(name: str | None = None) -> Iterator[None]:
+    """Refuse and end all connections to a database, by default the test database, except the test's own."""
+    name = name or connection.settings_dict["NAME"]
     connection.ensure_connection()
     with psycopg.connect(get_conninfo("postgres"), autocommit=True) as server:
         server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS false')

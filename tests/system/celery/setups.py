@@ -8,8 +8,10 @@ DIMENSIONS = {
     "version": ("oldest", "newest"),
     "backend": ("nobackend", "redis", "django", "redis_down", "django_down"),
     "instrumentation": ("plain", "sentry", "otel"),
+    "reporting": ("direct", "http"),
 }
-"""`classic` and `quorum` are the queue types of RabbitMQ 4. `django` is django-celery-results."""
+"""`classic` and `quorum` are the queue types of RabbitMQ 4. `django` is django-celery-results. `direct` is the
+connector in a Django project that has the letters' database, and `http` is the client."""
 
 UNSUPPORTED_PAIRS = {
     ("quorum", "oldest"): "Celery supports quorum queues from version 5.5.",
@@ -22,6 +24,7 @@ class Setup(NamedTuple):
     version: str = "newest"
     backend: str = "nobackend"
     instrumentation: str = "plain"
+    reporting: str = "direct"
 
     def __str__(self) -> str:
         return "-".join(self)
@@ -29,6 +32,14 @@ class Setup(NamedTuple):
     @property
     def is_rabbitmq(self) -> bool:
         return self.broker in ("classic", "quorum")
+
+    @property
+    def is_remote(self) -> bool:
+        return self.reporting == "http"
+
+    @property
+    def has_django(self) -> bool:
+        return not self.is_remote or self.backend.startswith("django")
 
     @property
     def has_outage(self) -> bool:
@@ -41,6 +52,10 @@ FULL_LIST = [
     Setup("threads", backend="django"),
     Setup("gevent", backend="redis"),
     Setup("solo", backend="redis"),
+    Setup("prefork", backend="redis", reporting="http"),
+    Setup("threads", backend="django", reporting="http"),
+    Setup("gevent", backend="redis", reporting="http"),
+    Setup("solo", backend="redis", reporting="http"),
 ]
 """These run every case, with and without capture."""
 
@@ -52,27 +67,30 @@ MORE_FULL_LISTS = [
     Setup("prefork", "sqs", "newest", "redis", "otel"),
     Setup("gevent", "sqs", "oldest", "nobackend", "plain"),
     Setup("solo", "classic", "oldest", "django", "sentry"),
+    Setup("prefork", "classic", "oldest", "redis", "sentry", "http"),
+    Setup("gevent", "quorum", "newest", "redis", "otel", "http"),
+    Setup("threads", "sqs", "newest", "nobackend", "plain", "http"),
 ]
 """These do too, but not in CI."""
 
 PAIRS = [
     Setup("prefork", "valkey", "oldest", "nobackend", "plain"),
-    Setup("threads", "classic", "oldest", "nobackend", "sentry"),
+    Setup("threads", "classic", "oldest", "nobackend", "sentry", "http"),
     Setup("gevent", "quorum", "newest", "nobackend", "otel"),
     Setup("solo", "sqs", "oldest", "nobackend", "plain"),
     Setup("prefork", "classic", "oldest", "redis", "otel"),
     Setup("threads", "quorum", "newest", "redis", "plain"),
-    Setup("gevent", "sqs", "newest", "redis", "sentry"),
-    Setup("solo", "valkey", "newest", "redis", "otel"),
-    Setup("prefork", "quorum", "newest", "django", "sentry"),
+    Setup("gevent", "sqs", "newest", "redis", "sentry", "http"),
+    Setup("solo", "valkey", "newest", "redis", "otel", "http"),
+    Setup("prefork", "quorum", "newest", "django", "sentry", "http"),
     Setup("threads", "sqs", "oldest", "django", "otel"),
     Setup("gevent", "valkey", "oldest", "django", "plain"),
     Setup("solo", "classic", "oldest", "django", "sentry"),
-    Setup("prefork", "sqs", "oldest", "redis_down", "plain"),
+    Setup("prefork", "sqs", "oldest", "redis_down", "plain", "http"),
     Setup("threads", "valkey", "newest", "redis_down", "sentry"),
     Setup("gevent", "classic", "newest", "redis_down", "otel"),
     Setup("prefork", "valkey", "newest", "django_down", "otel"),
-    Setup("threads", "classic", "oldest", "django_down", "plain"),
+    Setup("threads", "classic", "oldest", "django_down", "plain", "http"),
     Setup("gevent", "quorum", "newest", "django_down", "sentry"),
 ]
 """These run the representative cases. With `SOLO_OUTAGES`, they contain every supported pair of values."""

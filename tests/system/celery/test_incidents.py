@@ -23,7 +23,7 @@ class Project:
 
     def __init__(self, deploy, setup, **changes):
         self.deployment = deploy(setup, **changes)
-        self.user = create_user("lea", "Leads")
+        self.user = create_user(self.deployment.name, "Leads")
         self.deployment.wait_until_ready()
 
     def send(self, name, **options):
@@ -53,7 +53,9 @@ class Project:
 
 
 @pytest.mark.parametrize(
-    "setup", [Setup("prefork"), Setup("prefork", version="oldest"), Setup("gevent", "classic")], ids=str
+    "setup",
+    [Setup("prefork"), Setup("prefork", version="oldest", reporting="http"), Setup("gevent", "classic")],
+    ids=str,
 )
 def test_cold_shutdown_makes_letters_of_the_tasks_that_the_broker_has_forgotten(deploy, setup):  # 9505
     project = Project(deploy, setup)
@@ -70,7 +72,9 @@ def test_cold_shutdown_makes_letters_of_the_tasks_that_the_broker_has_forgotten(
     )
 
 
-@pytest.mark.parametrize("setup", [Setup("prefork"), Setup("prefork", version="oldest"), Setup("threads")], ids=str)
+@pytest.mark.parametrize(
+    "setup", [Setup("prefork", reporting="http"), Setup("prefork", version="oldest"), Setup("threads")], ids=str
+)
 def test_warm_shutdown_records_the_true_outcome_of_running_tasks(deploy, setup):  # 3631
     project = Project(deploy, setup)
     succeeding, failing = project.send("wait_for_release"), project.send("wait_for_release", kwargs={"fails": True})

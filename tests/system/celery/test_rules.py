@@ -2,7 +2,7 @@
 
 Select set-ups with `-k`, as in `-k "full and gevent"`. CELERY_CASES replaces the cases of every set-up, as in
 `CELERY_CASES="retry*,chain"`. CELERY_SETUP runs one set-up that is not in the tables, such as
-`solo-sqs-oldest-redis-otel`.
+`solo-sqs-oldest-redis-otel-http`.
 """
 
 import os

@@ -6,16 +6,13 @@ import shutil
 import subprocess
 import sys
 import urllib.request
-from contextlib import contextmanager
 
 import psycopg
 import pytest
 import yaml
 
-from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
-from deadletters.standalone.embedded.services import create_services
 from tests.support.host_project import ROOT, create_database, get_conninfo
-from tests.support.launcher import TIMEOUT_SECONDS, get_free_port, wait_until
+from tests.support.launcher import TIMEOUT_SECONDS, get_free_port, run_broker, wait_until
 from tests.support.pgbouncer import run_pgbouncer
 
 pytestmark = pytest.mark.slow
@@ -42,16 +39,6 @@ from queues import publish
 for number in range(50):
     publish("shop.ChargeCard", number, destination="billing", stream=f"order-{number % 7}")
 """
-
-
-@contextmanager
-def run_broker(directory):
-    services = create_services(DataPaths(data=make_data_dir(directory)), database=False, broker=True)
-    try:
-        services.start()
-        yield services.environment["CELERY_BROKER_URL"]
-    finally:
-        services.stop()
 
 
 @pytest.fixture

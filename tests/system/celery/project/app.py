@@ -4,16 +4,27 @@ from typing import Any
 
 from celery import Celery, signals
 
+from tests.system.celery.project import settings
 from tests.system.celery.project.settings import SETUP
 
 app = Celery("shop", include=[f"{__package__}.tasks", f"{__package__}.recording"])
-app.config_from_object("django.conf:settings", namespace="CELERY")
+app.config_from_object("django.conf:settings" if SETUP.has_django else settings, namespace="CELERY")
 app.set_default()
+
+if SETUP.is_remote and settings.PROJECT["captures"]:
+    from deadletters.client import connect
+
+    connect(app, **settings.CAPTURE_OPTIONS)
 
 if SETUP.instrumentation == "sentry":
     import sentry_sdk
     from sentry_sdk.integrations.celery import CeleryIntegration
-    from sentry_sdk.integrations.django import DjangoIntegration
+
+    integrations = [CeleryIntegration()]
+    if SETUP.has_django:
+        from sentry_sdk.integrations.django import DjangoIntegration
+
+        integrations.append(DjangoIntegration())
 
     class NullTransport(sentry_sdk.Transport):
         def capture_envelope(self, envelope: Any) -> None:
@@ -24,7 +35,7 @@ if SETUP.instrumentation == "sentry":
         transport=NullTransport,
         release="1.0",
         traces_sample_rate=1.0,
-        integrations=[CeleryIntegration(), DjangoIntegration()],
+        integrations=integrations,
         auto_enabling_integrations=False,  # They would import every library that is installed.
     )
 

@@ -9,15 +9,17 @@ import os
 import sys
 from typing import Any
 
-import django
 import redis
 from celery import Signature, chord
-from django.apps import apps
-from django.db import connection
 
 from tests.system.celery.cases import CASES, Case, get_task_id
 from tests.system.celery.project import settings
 from tests.system.celery.project.app import app, start_tracing
+
+if settings.SETUP.has_django:
+    import django
+    from django.apps import apps
+    from django.db import connection
 
 
 class Sender:
@@ -58,7 +60,7 @@ def prepare() -> None:
             queue(broker.default_channel).declare()
         if settings.PROJECT["has_routes"]:
             settings.BYSTANDER_QUEUE(broker.default_channel).declare()
-    if apps.is_installed("django_celery_results"):
+    if "django_celery_results" in settings.INSTALLED_APPS:
         with connection.schema_editor() as editor:
             for model in apps.get_app_config("django_celery_results").get_models():
                 if model._meta.db_table not in connection.introspection.table_names():
@@ -99,9 +101,11 @@ def send_marker(task_id: str) -> None:
 
 
 def publish_recoveries() -> None:
-    from queues.testing import drain
+    """Drain the outbox. Over HTTP, the worker fetches its recoveries instead."""
+    if not settings.SETUP.is_remote:
+        from queues.testing import drain
 
-    drain("wh_outbox")
+        drain("wh_outbox")
 
 
 def disconnect_clients(socket_path: str, name: str) -> None:
@@ -123,13 +127,15 @@ def count_bystander_messages() -> int:
 def main() -> None:
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # Log lines must not be taken for answers.
-    django.setup()
+    if settings.SETUP.has_django:
+        django.setup()
     app.loader.import_default_modules()
     start_tracing()
     for line in sys.stdin:
         command, *arguments = json.loads(line)
         answer = globals()[command](*arguments)
-        connection.close()
+        if settings.SETUP.has_django:
+            connection.close()
         print(json.dumps(answer), file=answers, flush=True)
 
 

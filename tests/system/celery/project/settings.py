@@ -1,7 +1,8 @@
-"""Settings of the sample project, as the installation guide describes them. TEST_PROJECT selects the set-up."""
+"""Settings of the sample project, as the guides describe them. TEST_PROJECT selects the set-up."""
 
 import json
 import os
+import sys
 from pathlib import Path
 
 from kombu import Exchange, Queue
@@ -18,27 +19,29 @@ SECRET_KEY = NAME
 USE_TZ = True
 TIME_ZONE = "UTC"
 DATABASES = {"default": PROJECT["database"]}
-INSTALLED_APPS = [
-    "django.contrib.auth",
-    "django.contrib.contenttypes",
-    "django.contrib.postgres",
-    "django_htmx",
-    "queues",
-    "deadletters",
-    *(["django_celery_results"] if SETUP.backend.startswith("django") else []),
-]
-QUEUES = {
-    "DEAD_LETTER_STORE": "deadletters.letters.store.Store",
-    "GENERATION": "1.0",
-    "JOURNAL_DIR": DIRECTORY / "journal",
-}
-DEADLETTERS = {"CONNECTORS": {}}
-if PROJECT["captures"]:
-    DEADLETTERS["CONNECTORS"]["celery"] = {
-        "BACKEND": "deadletters.connectors.celery.CeleryConnector",
-        "OPTIONS": {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*"]}
-        | {name: value for name, value in PROJECT["changes"].items() if name.islower()},
+INSTALLED_APPS = ["django_celery_results"] if SETUP.backend.startswith("django") else []
+CAPTURE_OPTIONS = {"spool_dir": str(DIRECTORY / "spool"), "exclude": ["excluded.*"]}
+CAPTURE_OPTIONS |= {name: value for name, value in PROJECT["changes"].items() if name.islower()}
+
+if SETUP.is_remote:
+    # Importing these now fails, as it does where only the client is installed.
+    sys.modules.update(dict.fromkeys(["queues", "structlog", *([] if SETUP.has_django else ["django", "psycopg"])]))
+else:
+    INSTALLED_APPS += [
+        "django.contrib.auth",
+        "django.contrib.contenttypes",
+        "django.contrib.postgres",
+        "django_htmx",
+        "queues",
+        "deadletters",
+    ]
+    QUEUES = {
+        "DEAD_LETTER_STORE": "deadletters.letters.store.Store",
+        "GENERATION": "1.0",
+        "JOURNAL_DIR": DIRECTORY / "journal",
     }
+    _CONNECTOR = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": CAPTURE_OPTIONS}
+    DEADLETTERS = {"CONNECTORS": {"celery": _CONNECTOR} if PROJECT["captures"] else {}}
 
 CELERY_BROKER_URL = PROJECT["broker_url"]
 CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True

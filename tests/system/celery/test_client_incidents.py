@@ -1,0 +1,61 @@
+"""Workers that report over HTTP, while the dashboard is out of reach or shared with other services."""
+
+import socket
+
+import pytest
+
+from deadletters.models import DeadLetter, RecoveryStatus
+from tests.system.celery.setups import Setup
+from tests.system.celery.test_incidents import Project
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("pool", ["solo", "gevent"])
+def test_dashboard_that_never_answers_holds_up_no_task_and_loses_no_failure(deploy, pool):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}"
+        project = Project(deploy, Setup(pool, reporting="http"), variables={"DEADLETTERS_URL": url}, shutdown_seconds=1)
+        request, _ = server.accept()
+        with request:
+            failing = project.send("fail")
+            project.wait_for("task_failure", failing)
+            project.wait_for("finished", project.send("succeed"))
+            project.deployment.stop_worker()
+            assert "cannot be reached" not in project.deployment.read_log("worker")  # The request has not timed out.
+
+    project.deployment.restart_worker()
+
+    project.wait_for_letter(failing)
+
+
+@pytest.mark.parametrize("token", ["a typo", f"dls_shop_{'0' * 48}"], ids=["malformed", "unknown"])
+def test_wrong_token_is_logged_once_and_the_failures_arrive_after_it_is_corrected(deploy, token):
+    project = Project(deploy, Setup("solo", reporting="http"), variables={"DEADLETTERS_TOKEN": token})
+    task_ids = [project.send("fail") for _ in range(2)]
+    project.wait_for("task_failure", task_ids[-1])
+    project.deployment.stop_worker()
+    log = (project.deployment.directory / "worker.log").read_text()
+    assert (log.count("DEADLETTERS_TOKEN"), token in log, DeadLetter.objects.count()) == (1, False, 0)
+
+    project.deployment.restart_worker()
+
+    assert all(map(project.wait_for_letter, task_ids))
+
+
+def test_services_that_share_a_spool_directory_send_only_their_own_records(deploy, tmp_path):
+    setup, options = Setup("solo", reporting="http"), {"spool_dir": str(tmp_path / "shared"), "shutdown_seconds": 0.1}
+    billing = Project(deploy, setup, source="billing", variables={"DEADLETTERS_URL": "http://127.0.0.1:1"}, **options)
+    charge = billing.send("fail")
+    billing.wait_for("task_failure", charge)
+    billing.deployment.stop_worker()
+
+    shipping = Project(deploy, setup, source="shipping", **options)
+    assert shipping.wait_for_letter(shipping.send("fail")).source_table == "shipping"
+    assert DeadLetter.objects.count() == 1
+    billing.deployment.fix()
+    billing.deployment.restart_worker()
+
+    letter = billing.recover(charge)
+    assert (letter.source_table, letter.recovery_status) == ("billing", RecoveryStatus.RECOVERED)
+    assert (billing.count("finished", charge), shipping.count("received", charge)) == (1, 0)
