@@ -1,0 +1,46 @@
+"""Build the client's wheel, and install it without a network where nothing else of this project can be imported."""
+
+import subprocess
+import sys
+import sysconfig
+import venv
+import zipfile
+from importlib.metadata import Distribution, distribution
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+CLIENT = Path(__file__).parents[2] / "deadletters" / "client"
+
+
+def build_client_wheel(directory: Path, source: str | Path = CLIENT) -> Path:
+    """Build from a path or a URL that `pip install` accepts."""
+    options = ["--quiet", "--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir", "--wheel-dir", directory]
+    subprocess.run([sys.executable, "-m", "pip", "wheel", *options, source], check=True)
+    (wheel,) = directory.glob("*.whl")
+    return wheel
+
+
+def create_environment(directory: Path, wheel: Path, *packages: str) -> Path:
+    """Create a virtual environment with a wheel, some packages and their requirements. Return its Python.
+
+    The packages are links to those of the test's own environment.
+    """
+    venv.create(directory, symlinks=True)
+    site = Path(sysconfig.get_path("purelib", "venv", {"base": directory}))
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(site)
+
+    def list_requirements(package: Distribution) -> set[str]:
+        requirements = map(Requirement, package.requires or ())
+        return {each.name for each in requirements if not each.marker or each.marker.evaluate({"extra": ""})}
+
+    missing, linked = {*packages, *list_requirements(Distribution.at(next(site.glob("*.dist-info"))))}, set()
+    while missing:
+        linked.add(name := missing.pop())
+        package = distribution(name)
+        missing |= list_requirements(package) - linked
+        for entry in {file.parts[0] for file in package.files} - {"..", "__pycache__"}:
+            if not (site / entry).exists():
+                (site / entry).symlink_to(package.locate_file(entry))
+    return directory / "bin" / "python"
