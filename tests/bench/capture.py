@@ -1,74 +1,136 @@
-"""The cost of the Celery connector: for tasks that succeed, for tasks that fail, and for recovering those.
+"""The cost of capturing Celery tasks: for tasks that succeed, for tasks that fail, and for recovering those.
 
-One prefork worker with two pool processes runs tasks that do nothing, which is the worst case for any overhead. The
-same worker also runs the recovery. No time includes the worker's start.
+One prefork worker with two pool processes runs tasks that do nothing, which is the worst case for any overhead. No time
+includes the worker's start. Inside the project, the same worker also runs the recovery. Over HTTP, the worker has no
+Django, and the dashboard's web server and worker run beside it in every case of a comparison.
 """
 
+import re
+import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from statistics import median
 
 from celery import current_app
 from django.contrib.auth.models import User
 
+from deadletters.connectors.remote.tokens import issue_token
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
-from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RunState
+from deadletters.letters import services as letter_services
+from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RemoteSource, RunState, SourceWorker
 from deadletters.recovery import services
 from deadletters.recovery.plan import Plan
-from tests.bench import tasks, work
+from tests.bench import service, tasks, work
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.inbox import get_peak_memory, wait_until_ready
 from tests.bench.runs import TABLES
 from tests.bench.workers import Workers, celery_worker
+from tests.support.launcher import get_free_port, get_web_command, is_healthy
 
-COMMAND = (*celery_worker(processes=2), "--prefetch-multiplier", "4")  # Celery's default.
 TASKS = 5_000
 TIMEOUT_SECONDS = 600
 
 
-def celery_capture(bench: Bench) -> None:
+class Project:
+    """The stand-alone product, whose worker captures its own tasks."""
+
+    app = current_app
+
+    def create_worker(self, *, captures: bool, is_failing: bool = False) -> Workers:
+        command = (*celery_worker(processes=2), "--prefetch-multiplier", "4")  # Celery's default.
+        return Workers(command, DEADLETTERS_CAPTURE_CELERY=str(captures), BENCH_FAIL="1" if is_failing else "")
+
+    def wait_until_ready(self, workers: Workers) -> None:
+        wait_until_ready(workers)
+
+    def send_tasks(self, count: int) -> None:
+        task = self.app.tasks[tasks.fail_on_request.name]
+        with self.app.producer_or_acquire() as producer:
+            for batch in work.build_backlog(count):
+                for payload in batch:
+                    task.apply_async([payload], producer=producer)
+
+
+class Service(Project):
+    """A service that reports to the dashboard at `url`."""
+
+    app = service.app
+
+    def __init__(self, url: str) -> None:
+        self.url, self.token = url, issue_token(RemoteSource.objects.get_or_create(name="bench")[0])
+
+    def create_worker(self, *, captures: bool, is_failing: bool = False) -> Workers:
+        options = "-A tests.bench.service worker -c 2 --without-mingle --without-gossip"
+        return Workers(
+            (sys.executable, "-m", "celery", *options.split()),
+            DJANGO_SETTINGS_MODULE="",
+            DEADLETTERS_URL=self.url,
+            DEADLETTERS_TOKEN=self.token if captures else "",
+            BENCH_FAIL="1" if is_failing else "",
+        )
+
+    def wait_until_ready(self, workers: Workers) -> None:
+        work.clear_marks()
+        self.app.send_task(tasks.ping.name, [work.build_payload(0, mark=True)])
+        workers.wait_until(work.read_marks)
+
+
+@contextmanager
+def run_dashboard() -> Iterator[Service]:
+    port = get_free_port()
+    url = f"http://127.0.0.1:{port}/"
+    with Workers(get_web_command(port), celery_worker(processes=1), DEADLETTERS_CAPTURE_CELERY="off") as dashboard:
+        dashboard.wait_until(partial(is_healthy, url))
+        wait_until_ready(dashboard)
+        yield Service(url)
+
+
+def celery_capture(bench: Bench, project: Project | None = None) -> None:
     """Successful tasks, with capture on against off."""
-    compare_capture(bench, is_failing=False, at_least=0.95)
+    compare_capture(bench, project or Project(), is_failing=False, at_least=0.95)
 
 
-def celery_failures(bench: Bench) -> None:
+def celery_failures(bench: Bench, project: Project | None = None) -> None:
     """Fail and store, against failing without capture."""
-    compare_capture(bench, is_failing=True, at_least=0.75)
+    compare_capture(bench, project or Project(), is_failing=True, at_least=0.75)
 
 
-def compare_capture(bench: Bench, *, is_failing: bool, at_least: float) -> None:
-    count = bench.size(TASKS)
-    cases = {f"capture {state}": partial(run_backlog, count, state, is_failing=is_failing) for state in ("off", "on")}
+def compare_capture(bench: Bench, project: Project, *, is_failing: bool, at_least: float) -> None:
+    run = partial(run_backlog, project, bench.size(TASKS), is_failing=is_failing)
+    cases = {"capture off": partial(run, captures=False), "capture on": partial(run, captures=True)}
     rates = bench.measure("tasks/s", cases)
     bench.check("capture on / off", rates["capture on"] / rates["capture off"], at_least=at_least)
 
 
-def celery_recovery(bench: Bench) -> None:
+def celery_recovery(bench: Bench, project: Project | None = None) -> None:
     """Recover and confirm with the default plan, against sending and running the same tasks."""
-    count = bench.size(TASKS)
+    count, project = bench.size(TASKS), project or Project()
     user, _ = User.objects.get_or_create(username="bench", is_superuser=True)
 
     def send_and_run() -> Sample:
-        with Workers(COMMAND, DEADLETTERS_CAPTURE_CELERY="on") as workers:
-            wait_until_ready(workers)
+        with project.create_worker(captures=True) as workers:
+            project.wait_until_ready(workers)
             work.clear_marks()
             started = time.monotonic()
-            send_tasks(count)
+            project.send_tasks(count)
             workers.wait_until(lambda: len(work.read_marks()) == 2, timeout=TIMEOUT_SECONDS, interval=0.2)
-            return Sample(count / (work.read_marks()[1].time - started), get_memory(workers))
+            return Sample(count / (work.read_marks()[1].time - started), get_peak_memory(*list_processes(workers)))
 
     def recover() -> Sample:
-        run_backlog(count, "on", is_failing=True)
-        with Workers(COMMAND, DEADLETTERS_CAPTURE_CELERY="on") as workers:
-            wait_until_ready(workers)
+        run_backlog(project, count, captures=True, is_failing=True)
+        with project.create_worker(captures=True) as workers:
+            project.wait_until_ready(workers)
             scope = Matching(filters=LetterFilter(type=tasks.fail_on_request.name, status="open"))
             run = RecoveryRun.objects.filter(pk=services.prepare(user=user, scope=scope))
             workers.wait_until(run.filter(state=RunState.READY).exists)
             started = time.monotonic()
             services.start(user=user, run_id=run.get().pk, plan=Plan(), count=count)
             workers.wait_until(run.filter(state=RunState.FINISHED).exists, timeout=TIMEOUT_SECONDS, interval=0.1)
-            sample = Sample(count / (time.monotonic() - started), get_memory(workers))
+            sample = Sample(count / (time.monotonic() - started), get_peak_memory(*list_processes(workers)))
         assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == count
         return sample
 
@@ -76,32 +138,86 @@ def celery_recovery(bench: Bench) -> None:
     bench.check("recovery / sending", rates["recover and confirm"] / rates["send and run"], at_least=0.5)
 
 
-def run_backlog(count: int, state: str, *, is_failing: bool) -> Sample:
+def client_capture(bench: Bench) -> None:
+    with run_dashboard() as project:
+        celery_capture(bench, project)
+
+
+def client_failures(bench: Bench) -> None:
+    with run_dashboard() as project:
+        celery_failures(bench, project)
+
+
+def client_recovery(bench: Bench) -> None:
+    with run_dashboard() as project:
+        celery_recovery(bench, project)
+
+
+def client_memory(bench: Bench) -> None:
+    """The memory of a worker's processes together after 100 failures, with the client against without it."""
+
+    def measure(*, captures: bool) -> Sample:
+        clear_letters()
+        project.send_tasks(100)
+        with project.create_worker(captures=captures, is_failing=True) as workers:
+            workers.wait_until(lambda: len(work.read_marks()) == 2 and DeadLetter.objects.count() == 100 * captures)
+            # The proportional set size counts a page once, although the forked processes share it.
+            reports = [Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in list_processes(workers)]
+            kibibytes = sum(int(re.findall(r"^Pss:\s+(\d+)", report, re.MULTILINE)[0]) for report in reports)
+            return Sample(kibibytes * 1024 / 1e6, get_peak_memory(*list_processes(workers)))
+
+    with run_dashboard() as project:
+        cases = {"capture off": partial(measure, captures=False), "capture on": partial(measure, captures=True)}
+        sizes = bench.measure("MB", cases)
+    bench.check("added by the client", sizes["capture on"] - sizes["capture off"], at_most=20, unit="MB")
+
+
+def client_latency(bench: Bench) -> None:
+    """The time from Recover to the start of the task, on an idle worker."""
+    count, delays = bench.size(20), []
+    user, _ = User.objects.get_or_create(username="bench", is_superuser=True)
+    with run_dashboard() as project:
+        clear_letters()
+        with project.create_worker(captures=True, is_failing=True) as workers:
+            for number in range(count):
+                project.app.send_task(tasks.fail_on_request.name, [work.build_payload(number, mark=True)])
+            workers.wait_until(lambda: DeadLetter.objects.count() == count)
+        with project.create_worker(captures=True) as workers:
+            project.wait_until_ready(workers)
+            for number, letter in enumerate(DeadLetter.objects.all()):
+                work.clear_marks()
+                time.sleep(5 + 2 * number / count)  # Idle, and each time at another point between two polls.
+                started = time.monotonic()
+                assert letter_services.recover(dead_letter_id=letter.pk, user=user).is_sent
+                workers.wait_until(work.read_marks)
+                delays.append(work.read_marks()[0].time - started)
+    bench.report("from Recover to the start, median", "s", [Sample(median(delays))])
+    bench.check("slowest", max(delays), at_most=5, unit="s")
+
+
+def run_backlog(project: Project, count: int, *, captures: bool, is_failing: bool) -> Sample:
     """Return the rate from the first task to the last or, if failures are captured, until the last is stored."""
-    execute(f"TRUNCATE {TABLES}, deadletters_recovery_tokens, deadletters_connector_states CASCADE")
-    work.clear_marks()
-    send_tasks(count)
-    with Workers(COMMAND, DEADLETTERS_CAPTURE_CELERY=state, BENCH_FAIL="1" if is_failing else "") as workers:
+    clear_letters()
+    project.send_tasks(count)
+    with project.create_worker(captures=captures, is_failing=is_failing) as workers:
         workers.wait_until(lambda: len(work.read_marks()) == 2, timeout=TIMEOUT_SECONDS, interval=0.05)
         first, last = work.read_marks()
         ended = last.time
-        if is_failing and state == "on":
+        if is_failing and captures:
             workers.wait_until(lambda: DeadLetter.objects.count() == count, interval=0.05)
             ended = time.monotonic()
-        sample = Sample((count - 1) / (ended - first.time), get_memory(workers))
-    assert bool(execute("SELECT 1 FROM deadletters_connector_states")) == (state == "on")
+        sample = Sample((count - 1) / (ended - first.time), get_peak_memory(*list_processes(workers)))
+    assert SourceWorker.objects.exists() == captures
     return sample
 
 
-def send_tasks(count: int) -> None:
-    with current_app.producer_or_acquire() as producer:
-        for batch in work.build_backlog(count):
-            for payload in batch:
-                tasks.fail_on_request.apply_async([payload], producer=producer)
+def clear_letters() -> None:
+    execute(f"TRUNCATE {TABLES}, deadletters_recovery_tokens, deadletters_source_workers CASCADE")
+    work.clear_marks()
 
 
-def get_memory(workers: Workers) -> float | None:
-    """Return the peak memory of the worker's largest process. The main process is the one that captures."""
+def list_processes(workers: Workers) -> list[int]:
+    """Return the IDs of the worker's main process, which captures, and of its pool processes."""
     (main,) = workers.processes
     children = [pid for path in Path(f"/proc/{main.pid}/task").glob("*/children") for pid in path.read_text().split()]
-    return get_peak_memory(main.pid, *map(int, children))
+    return [main.pid, *map(int, children)]

@@ -55,11 +55,13 @@ class Bench:
         print(line, flush=True)
         return median(values)
 
-    def check(self, name: str, ratio: float, *, at_least: float = 0, at_most: float = math.inf) -> None:
-        """Print a ratio and whether it meets its target. A miss does not change the exit status."""
+    def check(
+        self, name: str, value: float, *, at_least: float = 0, at_most: float = math.inf, unit: str = "x"
+    ) -> None:
+        """Print a value, by default a ratio, and whether it meets its target. A miss is not an error."""
         target = f"at least {at_least:g}" if at_least else f"at most {at_most:g}"
-        verdict = "met" if at_least <= ratio <= at_most else "MISSED"
-        print(f"  {name:<34}{ratio:>10,.2f} x, target {target}: {verdict}", flush=True)
+        verdict = "met" if value <= at_most and (not at_least or value >= at_least) else "MISSED"
+        print(f"  {name:<34}{value:>10,.2f} {unit}, target {target}: {verdict}", flush=True)
 
 
 @contextmanager
