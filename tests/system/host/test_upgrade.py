@@ -62,6 +62,10 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
     sources = set(old_host.query("SELECT error_fingerprint, source_table FROM wh_dead_letters"))
     assert set(old_host.query("SELECT fingerprint, source_table FROM deadletters_fingerprint_sources")) == sources
     assert set(old_host.query("SELECT fingerprint, source_table FROM deadletters_group_hours")) == sources
+    assert old_host.query("""
+        SELECT g.name FROM auth_group g JOIN auth_group_permissions m ON m.group_id = g.id
+          JOIN auth_permission p ON p.id = m.permission_id WHERE p.codename = 'add_remotesource'
+    """) == [("Deadletters Leads",)]
 
     old_host.query("CREATE TABLE handled (name text)")
     old_host.append(

@@ -39,7 +39,7 @@ def create_worker(heartbeat_at, build="build-1"):
 
 
 def test_setup_instructions_are_shown_until_the_first_letter(page):
-    assert len(select(page.get(OVERVIEW), "#setup h3")) == 3
+    assert len(select(page.get(OVERVIEW), "#setup h3")) == 4
 
     create_letter()
 
