@@ -4,6 +4,7 @@ import logging
 import os
 import tempfile
 from collections.abc import Callable
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -79,15 +80,31 @@ def _install(controller: Any, values: dict[str, str], options: Options) -> None:
     from deadletters.client import api, remote, worker  # Importing `worker` connects signal receivers.
 
     app = controller.app
-    key = sha256(ascii([app.main, describe_broker(app)]).encode()).hexdigest()[:16]
-    root = Path(values["SPOOL_DIR"] or Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{key}")).absolute()
+    default = Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{_hash(app.main, describe_broker(app))}")
+    root = Path(values["SPOOL_DIR"] or default).absolute()
+    # Workers that consume the same queues of the same broker are one service, whatever their tokens say.
+    queues = sorted(queue.name for queue in app.amqp.queues.consume_from.values() if not queue.auto_delete)
+    service = f"service-{_hash(app.main, describe_broker(app), queues)}"
     # Services that share a directory must not send each other's records.
-    source = SOURCE_TOKEN_PATTERN.fullmatch(values["TOKEN"])
-    capture = Capture(root / source["source"] if source else root, values["BUILD"], options)
-    if source:
-        capture.spool.take_over(Spool(root, options.max_spool_bytes))  # Written while the token was malformed.
+    token = SOURCE_TOKEN_PATTERN.fullmatch(values["TOKEN"])
+    capture = Capture(root / (token["source"] if token else f"_{service}"), values["BUILD"], options)
+    with suppress(OSError):  # The reporter warns about it.
+        _adopt_records(capture.spool, service)
     dashboard = remote.RemoteDashboard(api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None), capture, app)
     worker.install(controller, capture, dashboard)
+
+
+def _hash(*values: object) -> str:
+    return sha256(ascii(values).encode()).hexdigest()[:16]
+
+
+def _adopt_records(spool: Spool, service: str) -> None:
+    """Take over the records that only this service has written under a wrong token. A file marks its directories."""
+    spool.prepare_directory()
+    (spool.directory / service).touch()
+    for marker in spool.directory.parent.glob(f"*/{service}"):
+        if marker.parent != spool.directory and list(marker.parent.glob("service-*")) == [marker]:
+            spool.take_over(Spool(marker.parent, spool.max_bytes))
 
 
 def _warn_about_missing_settings(**_: Any) -> None:

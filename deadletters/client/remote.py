@@ -18,7 +18,7 @@ from deadletters.client.api import API, RequestFailed, read_seconds
 from deadletters.client.brokers import connect_for_recovery, describe_broker
 from deadletters.client.capture import Capture
 from deadletters.client.reporter import MIN_POLL_SECONDS, RETRY_SECONDS, DashboardError, Status
-from deadletters.client.spool import Record
+from deadletters.client.spool import Record, describe
 from deadletters.common import typed_json
 from deadletters.common.exceptions import NotReady, PublishUnconfirmed, QueuesError
 from deadletters.common.publisher import Publisher
@@ -30,6 +30,8 @@ log = logging.getLogger(__package__)
 BROKER_TIMEOUT_SECONDS = 5
 MAX_UNAVAILABLE = 3
 """How often a batch is repeated after a 503 before it is suspected of being the cause."""
+ATTEMPTS = 3
+"""How often a single record is sent before a server error or a lost connection counts as its refusal."""
 CLAIM_SIZE = 100
 
 
@@ -61,7 +63,7 @@ class RemoteDashboard:
                 raise DashboardError(f"The spool cannot be used ({error}). Check the option spool_dir.") from error
         return True
 
-    def _send_batch(self, batch: list[Record], status: Status) -> None:
+    def _send_batch(self, batch: list[Record], status: Status, attempts: int = ATTEMPTS) -> None:
         """Remove each record that the dashboard confirms, and set aside each that it refuses."""
         try:
             results = self.api.post("records", {"records": batch}, "results")["results"]
@@ -74,6 +76,8 @@ class RemoteDashboard:
             if half := len(batch) // 2:
                 self._send_batch(batch[:half], status)
                 self._send_batch(batch[half:], status)
+            elif attempts > 1 and not 400 <= (error.status or 0) < 500:
+                self._send_batch(batch, status, attempts - 1)
             else:
                 self._set_aside(batch[0], str(error))
             return
@@ -89,9 +93,9 @@ class RemoteDashboard:
                 self.poll_seconds = MIN_POLL_SECONDS
 
     def _set_aside(self, record: Record, reason: str) -> None:
-        self.spool.set_aside(record)
-        self.last_refusal = excerpt(f"The {record.get('kind')} of {record.get('type')} was refused: {reason}", 500)
-        log.error("%s Its record %s is kept in %s.", self.last_refusal, record["record_id"], self.spool.directory)
+        self.last_refusal = excerpt(f"The {describe(record)} was refused: {reason}", 500)
+        if self.spool.set_aside(record):
+            log.error("%s Its record %s is kept in %s.", self.last_refusal, record["record_id"], self.spool.directory)
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
         is_amqp = describe_broker(self.app).startswith("amqp")

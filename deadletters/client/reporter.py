@@ -22,8 +22,6 @@ MIN_POLL_SECONDS = 0.05
 """Lets the outcomes of recoveries gather into a batch."""
 HEARTBEAT_SECONDS = 20
 RETRY_SECONDS = 5
-MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS = 60, 3600
-"""Refused records are offered again at growing intervals, because the dashboard may have been fixed or upgraded."""
 
 Status = dict[str, Any]
 """The content of a heartbeat, as `docs/reference/protocol.md` describes it."""
@@ -77,8 +75,9 @@ class Reporter(threading.Thread):
         self.problems: dict[str, None] = {}
         """The errors since everything last worked, in order. Each is logged once."""
         self.status: Status = {}
-        self.next_heartbeat = self.next_offer = self.next_recovery = 0.0
-        self.refused_seconds = MIN_REFUSED_SECONDS
+        self.next_heartbeat = self.next_recovery = 0.0
+        self.offers_everything = True
+        """Whether all refused records are due, as they are when the worker starts and when it stops."""
 
     def stop(self) -> None:
         """Keep trying until the records so far are sent, for at most `shutdown_seconds`."""
@@ -86,7 +85,7 @@ class Reporter(threading.Thread):
         self.stopping.set()
         self.capture.wakeup.set()
         self.join(min(2, seconds))
-        if self.is_alive() and spool.has_records():
+        if self.is_alive() and (spool.has_records() or spool.refused_count):
             # A container's supervisor may not wait for the second message.
             log.warning("The shutdown waits for up to %g seconds to send the spool %s.", seconds, spool.directory)
             self.join(max(seconds - 2, 0))
@@ -99,8 +98,10 @@ class Reporter(threading.Thread):
     def run(self) -> None:
         for warning in self.capture.find_warnings():  # The Sources page may be unreachable.
             log.warning(warning)
+        is_last_pass = False
         while True:
-            is_last_pass = self.stopping.is_set()
+            if self.stopping.is_set() and not is_last_pass:
+                is_last_pass = self.offers_everything = True
             self.capture.wakeup.clear()
             try:
                 if self.communicate(is_last_pass=is_last_pass):
@@ -109,7 +110,7 @@ class Reporter(threading.Thread):
                 problem = self.handle_error(error)
                 if not is_last_pass:
                     self.stopping.wait(problem.retry_seconds)
-                elif self.spool.has_records() and not problem.is_permanent:
+                elif (self.spool.has_records() or self.spool.refused_count) and not problem.is_permanent:
                     time.sleep(POLL_SECONDS)
                 else:
                     return
@@ -125,18 +126,17 @@ class Reporter(threading.Thread):
         now = time.monotonic()
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
-        if not self.spool.refused_count:
-            self.next_offer, self.refused_seconds = now + MIN_REFUSED_SECONDS, MIN_REFUSED_SECONDS
-        elif now >= self.next_offer:
-            self.spool.offer_refused_again()
-            self.refused_seconds = min(2 * self.refused_seconds, MAX_REFUSED_SECONDS)
-            self.next_offer = now + self.refused_seconds
         if self.spool.has_records():
             if not self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2):
                 # The acknowledgements of new recoveries would have to wait behind the rest.
                 self.capture.wakeup.set()
                 return False
             self.next_recovery = min(self.next_recovery, now + POLL_SECONDS)
+        self.spool.offer_refused(everything=self.offers_everything)  # Only now, so that they hold up no others.
+        if self.offers_everything:
+            self.offers_everything = False
+            self.capture.wakeup.set()
+            return False
         counts = {"spooled": 0, "refused": self.spool.refused_count, "dropped": self.spool.count_dropped()}
         if not counts.items() <= self.status.items():
             self.next_heartbeat = min(self.next_heartbeat, now + 1)
@@ -148,6 +148,7 @@ class Reporter(threading.Thread):
 
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         self.spool.measure(force=is_stopped)
+        errors = [self.spool.write_error, *list(self.problems)[-1:]]
         is_amqp = describe_broker(self.app).startswith("amqp")
         self.status = {
             "worker_id": self.worker_id,
@@ -158,7 +159,7 @@ class Reporter(threading.Thread):
             "spooled": self.spool.waiting_count,
             "refused": self.spool.refused_count,
             "dropped": self.spool.count_dropped(),
-            "warnings": [*self.capture.find_warnings(), *list(self.problems)[-1:]],
+            "warnings": [*self.capture.find_warnings(), *filter(None, errors)],
             "is_stopped": is_stopped,
         }
         self.dashboard.send_heartbeat(self.status)

@@ -2,7 +2,9 @@
 
 import json
 import logging
+import math
 import os
+import re
 import tempfile
 import time
 from base64 import b64encode
@@ -27,11 +29,15 @@ BATCH_BYTES = 1_000_000
 MAX_UNWRITTEN_BYTES = 64 * 2**20
 RESERVE = 1.1
 """The share of the limit that records other than failures may fill. They are small, and end recoveries."""
+MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS = 5, 3600
+"""A refused record is offered again at growing intervals, because the dashboard may have been fixed or upgraded."""
 ABANDONED_SECONDS = 600
 """A temporary file of this age belongs to a process that was killed before it could rename the file."""
 
 _WAITING, _REFUSED, _INCOMPLETE = ".json", ".refused", ".tmp"
-_DROPPED = "dropped"
+_FILENAME = re.compile(r"(?P<name>\d{19}-[0-9a-f]{32})(?P<suffix>\.json|\.refused|\.tmp)")
+"""The directory may also hold other files, which must be neither sent nor deleted."""
+_DROPPED = "dropped-records"
 """A file with one byte for each lost record that has not been reported yet."""
 _TEMPORARY_DIRECTORIES = ("/tmp", "/dev/shm", "/run")  # noqa: S108 - only compared
 _CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
@@ -43,17 +49,21 @@ class Spool:
     Attributes:
         max_bytes: The limit for all records. Workers that share the directory can exceed it until they next `measure`.
         waiting_count, refused_count: The numbers of records. Only `measure` makes them exact.
+        write_error: Why the directory could not be written at the last attempt, or "".
     """
 
     def __init__(self, directory: Path, max_bytes: int) -> None:
         self.directory = directory
         self.max_bytes = max_bytes
         self.waiting_count = self.refused_count = 0
+        self.write_error = ""
         self._size = self._dropped_count = 0
         self._next_measurement = 0.0
         self._unsynced: set[str] = set()
         self._unwritten: dict[str, bytes] = {}
         self._unwritten_refused: set[str] = set()
+        self._refusals: dict[str, tuple[float, float]] = {}
+        """The interval and the time of the next offer, for each record that this process has had refused."""
 
     def add(self, record: Record, *, sync: bool = False) -> None:
         """Store a record, in memory if the disk cannot be written. If there is no room, log and count its loss.
@@ -79,6 +89,7 @@ class Spool:
             temporary.rename(temporary.with_suffix(_WAITING))  # If a power cut undoes this, the file is sent later.
             if not sync:
                 self._unsynced.add(name)
+            self.write_error = ""
         except OSError as error:
             with suppress(OSError):
                 temporary.unlink()
@@ -86,11 +97,28 @@ class Spool:
                 self._drop(record, f"the spool cannot be written ({error})")
                 return
             self._unwritten[name] = content
-            log.error("A record is kept only in memory, because the spool cannot be written: %s", error)
+            self._note_write_error(error)
         self._size += len(content)
 
+    def check_directory(self) -> None:
+        """Create the directory, and set `write_error` if it cannot be written."""
+        try:
+            self.prepare_directory()
+            tempfile.TemporaryFile(dir=self.directory).close()
+        except OSError as error:
+            self._note_write_error(error)
+
+    def _note_write_error(self, error: OSError) -> None:
+        text = (
+            f"The spool {self.directory} cannot be written ({error.strerror or error}). Records wait in memory, and "
+            "are lost if the worker stops during an outage."
+        )
+        if text != self.write_error:
+            log.error(text)
+        self.write_error = text
+
     def _drop(self, record: Record, reason: str) -> None:
-        log.error("The %s of %s[%s] is lost, because %s.", record["kind"], record.get("type"), record.get("id"), reason)
+        log.error("The %s is lost, because %s.", describe(record), reason)
         try:
             self.prepare_directory()
             with (self.directory / _DROPPED).open("ab") as file:
@@ -117,10 +145,10 @@ class Spool:
             return
         unwritten = self._unwritten.copy()
         size, counts = sum(map(len, unwritten.values())), Counter[str]()
-        for entry in self._scan(_WAITING, _REFUSED):
+        for name, suffix in self._scan(_WAITING, _REFUSED):
             with suppress(OSError):
-                size += entry.stat().st_size
-                counts[entry.name[entry.name.rindex(".") :]] += 1
+                size += (self.directory / (name + suffix)).stat().st_size
+                counts[suffix] += 1
         self._size = size
         self.refused_count = counts[_REFUSED] + len(self._unwritten_refused)
         self.waiting_count = counts.total() + len(unwritten) - self.refused_count
@@ -160,21 +188,22 @@ class Spool:
 
     def _read_files(self) -> Iterator[tuple[str, bytes]]:
         cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
-        filenames = sorted(os.listdir(self.directory))  # noqa: PTH208 - a spool can have many files
+        files = sorted(self._scan(_WAITING, _INCOMPLETE))
         # Another worker on this host may have sent some of them.
-        self._unsynced.difference_update(self._unsynced.copy() - {name.partition(".")[0] for name in filenames})
-        for filename in filenames:
-            if filename.endswith(_WAITING) or (filename.endswith(_INCOMPLETE) and filename < cutoff):
+        self._unsynced.difference_update(self._unsynced.copy() - {name for name, _ in files})
+        for name, suffix in files:
+            if suffix == _WAITING or name < cutoff:
                 try:
-                    content = (self.directory / filename).read_bytes()
+                    content = (self.directory / (name + suffix)).read_bytes()
                 except FileNotFoundError:
                     continue
-                yield filename.rpartition(".")[0], content
+                yield name, content
 
     def remove(self, records: Iterable[Record]) -> None:
         """Delete records that the dashboard has stored."""
         for name in (record["record_id"] for record in records):
             self._unsynced.discard(name)
+            self._refusals.pop(name, None)
             if content := self._unwritten.pop(name, None):
                 self._size -= len(content)
                 continue
@@ -184,37 +213,47 @@ class Spool:
                     path.unlink()
                     break
 
-    def set_aside(self, record: Record) -> None:
-        """Keep a record that the dashboard has refused out of the batches, until `offer_refused_again`."""
+    def set_aside(self, record: Record) -> bool:
+        """Keep a refused record out of the batches until it is offered again. Return True for its first refusal."""
+        name = record["record_id"]
+        previous, _ = self._refusals.get(name, (0, 0))
+        interval = min(2 * previous or MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS)
+        self._refusals[name] = interval, time.monotonic() + interval
         self.refused_count += 1
-        if (name := record["record_id"]) in self._unwritten:
+        if name in self._unwritten:
             self._unwritten_refused.add(name)
-            return
-        for suffix in (_WAITING, _INCOMPLETE):
+        for suffix in () if name in self._unwritten else (_WAITING, _INCOMPLETE):
             with suppress(FileNotFoundError):
                 path = (self.directory / (name + suffix)).rename(self.directory / (name + _REFUSED))
                 with path.open("rb") as file:
                     os.fsync(file.fileno())
+        return not previous
 
-    def offer_refused_again(self) -> None:
-        self.refused_count = 0
-        self._unwritten_refused.clear()
-        for entry in list(self._scan(_REFUSED)):
+    def offer_refused(self, *, everything: bool = False) -> None:
+        """Return the refused records that are due to the batches, or all of them, including other workers'."""
+        now = time.monotonic()
+        names = {name for name, (_, due) in self._refusals.items() if everything or due <= now}
+        for name in names | ({name for name, _ in self._scan(_REFUSED)} if everything else set()):
+            self.refused_count = max(self.refused_count - 1, 0)
+            if name in self._refusals:
+                self._refusals[name] = self._refusals[name][0], math.inf
+            self._unwritten_refused.discard(name)
             with suppress(OSError):
-                Path(entry).rename(Path(entry).with_suffix(_WAITING))
+                (self.directory / (name + _REFUSED)).rename(self.directory / (name + _WAITING))
 
     def take_over(self, other: "Spool") -> None:
-        """Move the files of another spool into this one."""
-        for entry in list(other._scan(_WAITING, _REFUSED, _DROPPED)):
-            with suppress(OSError):
-                other.prepare_directory()
-                self.prepare_directory()
-                if entry.is_file():
-                    Path(entry).rename(self.directory / entry.name)
+        """Move the records of another spool into this one. Raises OSError."""
+        other.prepare_directory()
+        for filename in [*map("".join, other._scan(_WAITING, _REFUSED, _INCOMPLETE)), _DROPPED]:
+            with suppress(FileNotFoundError):
+                (other.directory / filename).rename(self.directory / filename)
 
-    def _scan(self, *suffixes: str) -> Iterator[os.DirEntry[str]]:
+    def _scan(self, *suffixes: str) -> Iterator[tuple[str, str]]:
+        """Yield the name and the suffix of each record that has one of the suffixes."""
         with suppress(OSError), os.scandir(self.directory) as entries:
-            yield from (entry for entry in entries if entry.name.endswith(suffixes))
+            for entry in entries:
+                if (match := _FILENAME.fullmatch(entry.name)) and match["suffix"] in suffixes:
+                    yield match["name"], match["suffix"]
 
     def prepare_directory(self) -> None:
         """Create the directory. Raises OSError if that fails, or if it belongs to another user."""
@@ -226,7 +265,13 @@ class Spool:
             raise PermissionError(f"{self.directory} belongs to another user")
 
 
-def describe_damaged(name: str, content: bytes) -> Record:
+def describe(record: Record) -> str:
+    """Name a record in a log line, such as "failure of charge[42]"."""
+    task = f" of {record['type']}[{record.get('id') or ''}]" if "type" in record else ""
+    return f"{record.get('kind')}{task}"
+
+
+def wrap_damaged(name: str, content: bytes) -> Record:
     """Return a failure that holds the bytes of a record that cannot be read."""
     return {
         "record_id": name,
@@ -250,7 +295,7 @@ def _group(contents: Iterable[tuple[str, bytes]]) -> Iterator[list[Record]]:
         try:
             batch.append({**json.loads(content), "record_id": name})
         except (ValueError, TypeError, RecursionError):
-            batch.append(describe_damaged(name, content))
+            batch.append(wrap_damaged(name, content))
         size += length
     if batch:
         yield batch

@@ -7,7 +7,7 @@ It therefore writes every record. `attempts` tells it how each task ended.
 import logging
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import replace
 from functools import cache, partial
@@ -230,7 +230,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     task_name=self.type,
                     task_id=str(self.id),
                     app=self.app,
-                    queues=self.consumer.get_queues(),
+                    queues=self.consumer.get_all_queues(),
                     time_limits=self.find_sender_limits(outcome),
                     worker=self.hostname,
                     attempts=self.create_attempt().retries + 1,
@@ -297,11 +297,11 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     dashboard: Dashboard
     reporter: Reporter | None = None
     queues: Sequence[Any] = ()
+    earlier_queues: Sequence[Any] = ()
 
     def on_ready(self) -> None:
         if self.reporter is None:  # Celery also calls this after reconnecting.
-            with suppress(OSError):  # The reporter reports this.
-                self.capture.spool.prepare_directory()
+            self.capture.spool.check_directory()
             self.reporter = Reporter(self.capture, self.dashboard, self.app, self.hostname, self.get_queues)
             self.reporter.start()
         super().on_ready()
@@ -336,6 +336,14 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         if consumer := self.task_consumer:
             self.queues = consumer.queues
         return self.queues or list(self.app.amqp.queues.consume_from.values())
+
+    def cancel_task_queue(self, queue: str) -> None:
+        self.earlier_queues = self.get_all_queues()
+        super().cancel_task_queue(queue)
+
+    def get_all_queues(self) -> list[Any]:
+        """Also return the queues that the worker has stopped consuming, because their tasks may still be running."""
+        return list({queue.name: queue for queue in (*self.earlier_queues, *self.get_queues())}.values())
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
@@ -375,7 +383,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
                     task_name=task_name,
                     task_id=str(task_id) if task_id else None,
                     app=self.app,
-                    queues=self.get_queues(),
+                    queues=self.get_all_queues(),
                     time_limits=fields.get("timelimit"),
                     worker=self.hostname,
                     warnings=[STILL_QUEUED_WARNING] if is_rejected and _keeps_rejected(message) else [],

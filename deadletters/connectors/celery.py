@@ -20,7 +20,7 @@ from deadletters.client.brokers import connect_for_recovery, get_broker_addresse
 from deadletters.client.capture import Capture, Options, encode_body
 from deadletters.client.messages import Recovery
 from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
-from deadletters.client.spool import Record, describe_damaged
+from deadletters.client.spool import Record, wrap_damaged
 from deadletters.common import typed_json
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Redelivery
@@ -126,7 +126,7 @@ def _parse(record: Record) -> ImportedMessage | Receipt | str:
     try:
         return parse_record(record if "kind" in record else _upgrade(record))
     except (ValueError, TypeError, KeyError):
-        return parse_record(describe_damaged(record["record_id"], json.dumps(record).encode()))
+        return parse_record(wrap_damaged(record["record_id"], json.dumps(record).encode()))
 
 
 def _upgrade(record: Record) -> Record:

@@ -29,7 +29,7 @@ def test_dashboard_that_never_answers_holds_up_no_task_and_loses_no_failure(depl
     project.wait_for_letter(failing)
 
 
-@pytest.mark.parametrize("token", ["a typo", f"dls_shop_{'0' * 48}"], ids=["malformed", "unknown"])
+@pytest.mark.parametrize("token", ["a typo", f"dls_staging_{'0' * 48}"], ids=["malformed", "another source"])
 def test_wrong_token_is_logged_once_and_the_failures_arrive_after_it_is_corrected(deploy, token):
     project = Project(deploy, Setup("solo", reporting="http"), variables={"DEADLETTERS_TOKEN": token})
     task_ids = [project.send("fail") for _ in range(2)]
@@ -45,7 +45,7 @@ def test_wrong_token_is_logged_once_and_the_failures_arrive_after_it_is_correcte
 
 def test_services_that_share_a_spool_directory_send_only_their_own_records(deploy, tmp_path):
     setup, options = Setup("solo", reporting="http"), {"spool_dir": str(tmp_path / "shared"), "shutdown_seconds": 0.1}
-    billing = Project(deploy, setup, source="billing", variables={"DEADLETTERS_URL": "http://127.0.0.1:1"}, **options)
+    billing = Project(deploy, setup, source="billing", variables={"DEADLETTERS_TOKEN": "a typo"}, **options)
     charge = billing.send("fail")
     billing.wait_for("task_failure", charge)
     billing.deployment.stop_worker()
@@ -59,3 +59,19 @@ def test_services_that_share_a_spool_directory_send_only_their_own_records(deplo
     letter = billing.recover(charge)
     assert (letter.source_table, letter.recovery_status) == ("billing", RecoveryStatus.RECOVERED)
     assert (billing.count("finished", charge), shipping.count("received", charge)) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("setup", "has_routes"), [(Setup("prefork", reporting="http"), True), (Setup("threads"), False)], ids=str
+)
+def test_task_keeps_its_queue_if_the_worker_stops_consuming_it(deploy, setup, has_routes):
+    project = Project(deploy, setup, has_routes=has_routes)
+    task_id = project.send("wait_for_release", kwargs={"fails": True})
+    project.wait_for("started", task_id)
+    queue = f"{project.deployment.name}-default"
+
+    assert project.deployment.call("cancel_consumer", queue)
+    project.release()
+
+    letter = project.wait_for_letter(task_id)
+    assert (letter.destination, letter.origin.get("warnings")) == (queue, None)

@@ -313,8 +313,8 @@ def test_failures_are_imported_from_memory_if_the_spool_cannot_be_written(celery
 def test_a_file_that_a_killed_worker_left_incomplete_is_imported_as_bytes(celery):
     directory = celery.connector.capture.spool.directory
     directory.mkdir()
-    (directory / "1000000000000000000-abandoned.tmp").write_bytes(b'{"body": ')
-    (directory / "9000000000000000000-in-progress.tmp").write_bytes(b"{")
+    (directory / f"{10**18}-{uuid4().hex}.tmp").write_bytes(b'{"body": ')
+    (directory / f"{9 * 10**18}-{uuid4().hex}.tmp").write_bytes(b"{")
 
     (letter,) = import_from_source()
 
@@ -342,7 +342,7 @@ def test_records_that_an_earlier_version_left_in_the_spool_are_imported(celery, 
         "imported_from": "celery@old",
         "warnings": [],
     }
-    (directory / "1-a.json").write_text(json.dumps(typed_json.encode(failure)))
+    (directory / f"{10**18 + 1}-{uuid4().hex}.json").write_text(json.dumps(typed_json.encode(failure)))
     (letter,) = import_from_source()
     assert (letter.origin["identity"], letter.subjects.get().id, letter.error_text) == ("task-1", "1", "ValueError: no")
 
@@ -350,8 +350,8 @@ def test_records_that_an_earlier_version_left_in_the_spool_are_imported(celery, 
     (message,) = celery.consume()
     assert (message.body, message.headers["sent"]) == (failure["body"], now)
     receipt = {"receipt": message.headers[TOKEN_HEADER], "type": "shop.charge", "succeeded_at": datetime.now(UTC)}
-    (directory / "2-b.json").write_text(json.dumps(typed_json.encode(receipt)))
-    (directory / "3-c.json").write_text(json.dumps({"success": "task-2"}))
+    (directory / f"{10**18 + 2}-{uuid4().hex}.json").write_text(json.dumps(typed_json.encode(receipt)))
+    (directory / f"{10**18 + 3}-{uuid4().hex}.json").write_text(json.dumps({"success": "task-2"}))
     import_from_source()
 
     assert (DeadLetter.objects.get().recovery_status, MessageSuccess.objects.count()) == (RecoveryStatus.RECOVERED, 1)

@@ -112,6 +112,8 @@ class Service:
         """Do everything that a worker does periodically. Return the error, if there was one."""
         self.reporter.next_heartbeat = self.reporter.next_recovery = 0
         try:
+            if self.reporter.offers_everything:
+                self.reporter.communicate(is_last_pass=False)
             self.reporter.communicate(is_last_pass=False)
         except Exception as error:
             return self.reporter.handle_error(error)
@@ -245,6 +247,29 @@ def test_a_refused_record_is_kept_and_reported_and_does_not_block_the_others(sta
     assert refused in list_identities()
 
 
+@pytest.mark.parametrize("answer", [(500, b""), (502, b""), HANG_UP])
+def test_one_failed_request_is_not_a_refusal(start, proxy, caplog, answer):
+    service, answers = start(), [answer, answer]
+    task_id = service.fail()
+    proxy.before = lambda path, body: answers.pop() if path == "records" and answers else None
+
+    assert not service.step()
+
+    assert (list_identities(), list_log_lines(caplog)) == ([task_id], [])
+
+
+def test_a_spool_that_cannot_be_written_is_reported_and_logged_once(start, tmp_path, caplog):
+    (tmp_path / "spool").touch()
+    service = start()
+    service.capture.spool.check_directory()
+    task_ids = sorted(service.fail() for _ in range(2))
+
+    service.step()
+
+    (line,) = list_log_lines(caplog)
+    assert (line in SourceWorker.objects.get().warnings, list_identities()) == (True, task_ids)
+
+
 def test_a_record_of_a_kind_that_the_dashboard_does_not_know_is_kept(start):
     service = start()
     service.capture.spool.add({"kind": "from a newer client"})
@@ -292,7 +317,7 @@ def test_lost_responses_neither_lose_nor_repeat_anything(start, proxy, lea, lost
     services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=lea)
 
     for _ in range(4):
-        service.capture.spool.offer_refused_again()
+        service.capture.spool.offer_refused(everything=True)
         service.step()
 
     letter = DeadLetter.objects.get()
@@ -343,16 +368,19 @@ def test_a_recovery_is_not_published_once_its_lease_may_have_ended(start, proxy,
     assert [record["outcome"] for record in next(service.capture.spool.read_batches())] == ["released"]
 
 
-def test_stopping_sends_the_last_records_and_a_last_heartbeat(start):
+def test_stopping_sends_the_last_records_the_refused_ones_and_a_last_heartbeat(start, proxy):
     service = start()
+    refused = service.fail()
+    proxy.before = lambda path, body: (413, b"") if path == "records" else None
     service.reporter.start()
-    eventually(SourceWorker.objects.live().exists, "the worker reports")
+    eventually(lambda: "claims" in proxy.paths, "the worker is running")
+    proxy.before = lambda path, body: None
 
-    task_id = service.fail()
+    last = service.fail()
     service.reporter.stop()
     service.reporter.join()
 
-    assert (list_identities(), SourceWorker.objects.get().is_stopped) == ([task_id], True)
+    assert (list_identities(), SourceWorker.objects.get().is_stopped) == (sorted([refused, last]), True)
 
 
 def test_connect_rejects_wrong_arguments_at_once():

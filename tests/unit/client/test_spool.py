@@ -2,6 +2,8 @@
 
 import json
 import os
+import time
+from itertools import chain
 
 import pytest
 
@@ -71,8 +73,37 @@ def test_a_refused_record_is_kept_and_does_not_wait_until_it_is_offered_again(di
     spool.measure()
     assert (spool.has_records(), spool.waiting_count, spool.refused_count) == (False, 0, 1)
 
-    spool.offer_refused_again()
+    spool.offer_refused(everything=True)
     assert next(spool.read_batches()) == [record]
+
+
+def test_each_refused_record_is_offered_again_at_its_own_growing_intervals(tmp_path, monkeypatch):
+    spool, offers = Spool(tmp_path, 2**30), []
+    spool.add(build_failure("old"))
+    for second in range(41):
+        monkeypatch.setattr(time, "monotonic", lambda now=second: now)
+        if second == 30:
+            spool.add(build_failure("new"))
+        spool.offer_refused()
+        for record in chain(*spool.read_batches()):
+            offers.append((second, record["id"], spool.set_aside(record)))
+
+    assert [second for second, name, _ in offers if name == "old"] == [0, 5, 15, 35]
+    assert [(second, is_first) for second, name, is_first in offers if name == "new"] == [(30, True), (35, False)]
+
+
+def test_other_files_in_the_directory_are_left_alone(tmp_path):
+    names = {"credentials.json", "1-draft.tmp", "offer.refused"}
+    for name in names:
+        (tmp_path / name).write_text("{}")
+    spool, other = Spool(tmp_path, 2**30), Spool(tmp_path / "other", 2**30)
+    other.prepare_directory()
+
+    spool.offer_refused(everything=True)
+    other.take_over(spool)
+
+    assert (list_ids(spool), spool.has_records()) == ([], False)
+    assert {path.name for path in tmp_path.iterdir()} == {*names, "other"}
 
 
 def test_only_a_record_that_the_broker_is_about_to_forget_waits_for_the_disk(tmp_path, monkeypatch):

@@ -92,6 +92,10 @@ def broadcast(name: str, task_id: str) -> None:
     app.send_task(name, task_id=task_id, queue=queue, declare=[queue.exchange])
 
 
+def cancel_consumer(queue: str) -> Any:
+    return app.control.cancel_consumer(queue, reply=True, limit=1, timeout=60)
+
+
 def revoke(task_id: str) -> None:
     assert any(app.control.revoke(task_id, reply=True, limit=1, timeout=2) for _ in range(60))
 
