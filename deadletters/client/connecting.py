@@ -3,12 +3,10 @@
 import logging
 import os
 import tempfile
-from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
-from weakref import WeakKeyDictionary
 
 from celery import Celery, signals
 
@@ -19,7 +17,8 @@ from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 
 log = logging.getLogger(__package__)
 
-_installers: WeakKeyDictionary[Celery, Callable[[Any], None]] = WeakKeyDictionary()
+_INSTALLER = "deadletters_installer"
+"""The attribute of a connected app that holds the function which turns on capture in a worker."""
 
 
 def connect(
@@ -59,17 +58,17 @@ def connect(
         values = {name: str(value or os.getenv(f"DEADLETTERS_{name}", "")).strip() for name, value in arguments.items()}
         _install(worker, values, checked)
 
-    _installers[app] = install
+    setattr(app, _INSTALLER, install)
     signals.worker_init.connect(_on_worker_init)
 
 
 def is_connected(app: Celery) -> bool:
     """Return True if `connect()` has been called for the app."""
-    return app in _installers
+    return hasattr(app, _INSTALLER)
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:
-    if install := _installers.get(sender.app):
+    if install := getattr(sender.app, _INSTALLER, None):
         install(sender)
 
 

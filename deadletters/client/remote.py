@@ -32,6 +32,7 @@ MAX_UNAVAILABLE = 3
 """How often a batch is repeated after a 503 before it is suspected of being the cause."""
 ATTEMPTS = 3
 """How often a single record is sent before a server error or a lost connection counts as its refusal."""
+LARGE_BODY_LENGTH = 100_000
 CLAIM_SIZE = 100
 
 
@@ -43,7 +44,8 @@ class RemoteDashboard:
         self.claim_id = uuid4()
         self.publisher: Publisher | None = None
         self.poll_seconds = MIN_POLL_SECONDS
-        self.unavailable_count = 0
+        self.unavailable_count = self.failed_count = 0
+        """Since records were last stored: the 503 responses, and the small records that failed in every attempt."""
         self.last_refusal = self.broker_problem = ""
 
     def send_heartbeat(self, status: Status) -> None:
@@ -76,12 +78,17 @@ class RemoteDashboard:
             if half := len(batch) // 2:
                 self._send_batch(batch[:half], status)
                 self._send_batch(batch[half:], status)
-            elif attempts > 1 and not 400 <= (error.status or 0) < 500:
+            elif 400 <= (error.status or 0) < 500:
+                self._set_aside(batch[0], str(error))
+            elif attempts > 1:
                 self._send_batch(batch, status, attempts - 1)
             else:
                 self._set_aside(batch[0], str(error))
+                self.failed_count += len(batch[0].get("body") or batch[0].get("body_base64") or "") < LARGE_BODY_LENGTH
+                if self.failed_count > 1:  # Probably no record can be stored at the moment.
+                    raise
             return
-        self.unavailable_count = 0
+        self.unavailable_count = self.failed_count = 0
         by_id = {result.get("record_id"): result for result in results}
         for record in batch:
             result = by_id.get(record["record_id"], {})

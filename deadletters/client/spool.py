@@ -197,6 +197,10 @@ class Spool:
                     content = (self.directory / (name + suffix)).read_bytes()
                 except FileNotFoundError:
                     continue
+                except OSError as error:
+                    if self.set_aside({"record_id": name}):
+                        log.error("A record cannot be read, and is kept: %s", error)
+                    continue
                 yield name, content
 
     def remove(self, records: Iterable[Record]) -> None:
@@ -223,7 +227,7 @@ class Spool:
         if name in self._unwritten:
             self._unwritten_refused.add(name)
         for suffix in () if name in self._unwritten else (_WAITING, _INCOMPLETE):
-            with suppress(FileNotFoundError):
+            with suppress(OSError):
                 path = (self.directory / (name + suffix)).rename(self.directory / (name + _REFUSED))
                 with path.open("rb") as file:
                     os.fsync(file.fileno())

@@ -14,7 +14,7 @@ from functools import cache, partial
 from typing import Any, ClassVar
 
 from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
-from celery import Task, states
+from celery import Celery, Task, states
 from celery.concurrency import get_implementation, thread
 from celery.concurrency.base import BasePool
 from celery.exceptions import NotRegistered, Reject, Terminated, TimeLimitExceeded, WorkerLostError
@@ -46,8 +46,9 @@ UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error
 
 def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> None:
     """Turn on capture in a worker that is starting."""
-    CapturingConsumer.capture, CapturingConsumer.dashboard = capture, dashboard
-    worker.consumer_cls = _extend(worker.consumer_cls, CapturingConsumer)
+    consumer_cls = _extend(worker.consumer_cls, CapturingConsumer)
+    # A process can run the workers of several apps.
+    worker.consumer_cls = type(consumer_cls.__name__, (consumer_cls,), {"capture": capture, "dashboard": dashboard})
     worker.pool_cls = _extend(get_implementation(worker.pool_cls), ObservingPool)
 
 
@@ -88,7 +89,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     wait until the message is acknowledged or rejected, or until Celery has finished without doing either.
     """
 
-    consumer: "CapturingConsumer"
+    consumers: ClassVar[dict[Celery, "CapturingConsumer"]] = {}
     running: ClassVar[set["CapturingRequest"]] = set()
     outcome: Outcome | None = None
     end_if_killed: Callable[[], None] | None = None
@@ -98,6 +99,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
         super().__init__(message, *args, **kwargs)
+        self.consumer = self.consumers[self.app]
         self.recovery = Recovery.from_headers(message.headers, self.id)
         for name, value in message.headers.items():
             # A task in this process could change the original.
@@ -314,12 +316,13 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             if isinstance(self.pool, thread.TaskPool):
                 self.pool.executor.shutdown()  # Python lets running threads finish before it exits.
             for request in list(CapturingRequest.running):
-                request.interrupt()
+                if request.consumer is self:
+                    request.interrupt()
             if self.reporter:
                 self.reporter.stop()
 
     def update_strategies(self) -> None:
-        CapturingRequest.consumer = self
+        CapturingRequest.consumers[self.app] = self
         for name, task in self.app.tasks.items():
             if not self.is_excluded(name):
                 task.Request = _extend(task.Request, CapturingRequest)

@@ -89,4 +89,4 @@ def test_no_message_suggests_installing_the_package_by_name() -> None:
     """The package is not on PyPI, so the name could install someone else's code."""
     sources = [path for package in ("deadletters", "queues") for path in (ROOT / package).rglob("*.py")]
 
-    assert [path for path in sources if re.search(r"deadletters\[\w|pip install \W?deadletters", path.read_text())] == []
+    assert [path for path in sources if re.search(r"deadletters\[|pip install \W?deadletters", path.read_text())] == []

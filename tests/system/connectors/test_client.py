@@ -1,7 +1,10 @@
 """The HTTP client and a real dashboard, with a proxy that misbehaves. `tests/system/celery` runs real workers."""
 
 import json
+import os
 import ssl
+import subprocess
+import sys
 import threading
 from base64 import b64encode
 from contextlib import closing, suppress
@@ -24,11 +27,34 @@ from deadletters.connectors.remote.tokens import issue_token
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
 from queues.core.outcomes import FailureReason
-from tests.support.workers import eventually
+from tests.support.workers import ROOT, TIMEOUT, eventually
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 HANG_UP = "hang up"
+TWO_APPS = """
+import os, threading
+from contextlib import ExitStack
+from celery import Celery, current_app, signals
+from celery.contrib.testing.worker import start_worker
+from deadletters.client import connect
+
+def fail():
+    raise ValueError
+
+apps, failed = [], threading.Semaphore(0)
+signals.task_failure.connect(lambda **_: failed.release(), weak=False)
+with ExitStack() as stack:
+    for name in ("billing", "shipping"):
+        apps.append(app := Celery(name, broker=os.environ["BROKER"], fixups=[]))
+        app.conf.task_default_queue = f"{name}-{os.getpid()}"
+        app.task(fail, name=f"{name}.fail", shared=False)
+        connect(current_app, url=os.environ["URL"], token=os.environ[name])
+        stack.enter_context(start_worker(app, perform_ping_check=False, shutdown_timeout=60))
+    for app in apps:
+        app.send_task(f"{app.main}.fail")
+        failed.acquire()
+"""
 
 
 class Proxy(ThreadingHTTPServer):
@@ -258,6 +284,17 @@ def test_one_failed_request_is_not_a_refusal(start, proxy, caplog, answer):
     assert (list_identities(), list_log_lines(caplog)) == ([task_id], [])
 
 
+def test_a_dashboard_that_stores_nothing_is_not_asked_about_every_record(start, proxy):
+    service = start()
+    for _ in range(8):
+        service.fail()
+    proxy.before = lambda path, body: (500, b"") if path == "records" else None
+
+    assert service.step()
+
+    assert service.capture.spool.refused_count == 2
+
+
 def test_a_spool_that_cannot_be_written_is_reported_and_logged_once(start, tmp_path, caplog):
     (tmp_path / "spool").touch()
     service = start()
@@ -381,6 +418,18 @@ def test_stopping_sends_the_last_records_the_refused_ones_and_a_last_heartbeat(s
     service.reporter.join()
 
     assert (list_identities(), SourceWorker.objects.get().is_stopped) == (sorted([refused, last]), True)
+
+
+def test_workers_of_two_apps_in_one_process_report_to_their_own_sources(live_server, tmp_path, settings):
+    environment = {"URL": live_server.url, "BROKER": settings.CELERY_BROKER_URL, "TMPDIR": str(tmp_path)}
+    environment |= {name: issue_token(RemoteSource.objects.create(name=name)) for name in ("billing", "shipping")}
+
+    subprocess.run(
+        [sys.executable, "-c", TWO_APPS], env=os.environ | environment, cwd=ROOT, check=True, timeout=TIMEOUT
+    )
+
+    letters = DeadLetter.objects.values_list("source_table", "message_type")
+    assert sorted(letters) == [("billing", "billing.fail"), ("shipping", "shipping.fail")]
 
 
 def test_connect_rejects_wrong_arguments_at_once():

@@ -92,6 +92,14 @@ def test_each_refused_record_is_offered_again_at_its_own_growing_intervals(tmp_p
     assert [(second, is_first) for second, name, is_first in offers if name == "new"] == [(30, True), (35, False)]
 
 
+def test_a_record_that_cannot_be_read_is_kept_and_does_not_block_the_others(tmp_path):
+    spool = Spool(tmp_path, 2**30)
+    (tmp_path / f"{10**18}-{'0' * 32}.json").mkdir()
+    spool.add(build_failure(1))
+
+    assert (list_ids(spool), spool.refused_count) == (["1"], 1)
+
+
 def test_other_files_in_the_directory_are_left_alone(tmp_path):
     names = {"credentials.json", "1-draft.tmp", "offer.refused"}
     for name in names:
