@@ -4,7 +4,7 @@ from typing import Any
 
 from celery.signals import worker_init
 from django.apps import AppConfig
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 
 
 class DeadLettersConfig(AppConfig):
@@ -22,6 +22,7 @@ class DeadLettersConfig(AppConfig):
         from queues.transports.routes import RESERVED_PREFIXES
 
         definitions.register(self.label, sql.render_definitions)
+        pre_migrate.connect(bootstrap.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
         worker_init.connect(_install_celery_capture)

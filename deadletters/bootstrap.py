@@ -1,29 +1,42 @@
-"""Create the default auth groups and recovery policies after `migrate`.
+"""Create the default auth groups and recovery policies during `migrate`.
 
-Existing rows are not modified, so changes made by an administrator are preserved. The exception is a new permission in
-`NEW_PERMISSIONS`, which is granted once.
+Existing rows are not modified, so changes made by an administrator are preserved. The exception is a permission that
+an upgrade introduces, which is granted once.
 """
 
-from collections.abc import Collection, Sequence
 from typing import Any
 
 from django.apps import AppConfig
 from django.apps import apps as global_apps
 from django.apps.registry import Apps
-from django.db import DEFAULT_DB_ALIAS, router
+from django.db import DEFAULT_DB_ALIAS, router, transaction
 
-from deadletters.core.permissions import GROUPS, MANAGE_SOURCES
+from deadletters.core.permissions import GROUPS, VIEW
 from deadletters.policies.defaults import DEFAULT_POLICIES
 from queues.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")
-NEW_PERMISSIONS = {"0011_remote_sources": MANAGE_SOURCES}
-"""The permissions that a migration introduces. When it is applied, the default groups get those that `GROUPS` lists."""
 
 
-def after_migrate(
-    app_config: AppConfig, using: str, apps: Apps = global_apps, plan: Sequence[Any] | None = None, **_: Any
-) -> None:
+def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
+    """Handle `pre_migrate`: give the existing default groups the permissions that the database does not know yet.
+
+    Later, Django's own receiver may have created them, and they could not be told from revoked ones.
+    """
+    from django.contrib.auth.models import Group
+
+    if using != router.db_for_write(Group) or not has_table("auth.Group"):
+        return
+    with transaction.atomic(using):
+        groups = list(Group.objects.using(using).filter(name__in=GROUPS))
+        known = _get_permissions(using) if groups else {}
+        if VIEW in known:  # Otherwise this is not an upgrade, and the groups are the host's own.
+            new = {name: pk for name, pk in _create_permissions(app_config, using).items() if name not in known}
+            for group in groups:
+                group.permissions.add(*(new[name] for name in GROUPS[group.name] if name in new))
+
+
+def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, **_: Any) -> None:
     """Handle `post_migrate`."""
     from django.contrib.auth.models import Group
 
@@ -32,29 +45,35 @@ def after_migrate(
         create_default_policies(using, apps)
     # A router may keep the groups in another database. They are then created when that database is migrated.
     if using == router.db_for_write(Group) and (has_letters or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
-        applied = [step.name for step, is_undone in plan or () if step.app_label == "deadletters" and not is_undone]
-        create_auth_groups(app_config, using, {new for name in applied for new in NEW_PERMISSIONS.get(name, ())})
+        create_auth_groups(app_config, using)
 
 
-def create_auth_groups(app_config: AppConfig, using: str, new_permissions: Collection[str] = ()) -> None:
-    """Create the missing auth groups with their permissions, and give the others their share of `new_permissions`.
+def create_auth_groups(app_config: AppConfig, using: str) -> None:
+    """Create the missing auth groups with their permissions."""
+    from django.contrib.auth.models import Group
 
-    The permissions are created first, because Django's own receiver may run later, depending on INSTALLED_APPS.
-    """
+    available = _create_permissions(app_config, using)  # Django's own receiver may run later.
+    for name, permissions in GROUPS.items():
+        group, created = Group.objects.using(using).get_or_create(name=name)
+        if created:
+            group.permissions.add(*(available[name] for name in permissions if name in available))
+
+
+def _create_permissions(app_config: AppConfig, using: str) -> dict[str, int]:
+    """Create the missing permissions, and return the IDs of all by full name."""
     from django.contrib.auth.management import create_permissions
-    from django.contrib.auth.models import Group, Permission
 
     for app in (app_config, global_apps.get_app_config("queues")):
         create_permissions(app, using=using, verbosity=0)
-    for name, permissions in GROUPS.items():
-        group, created = Group.objects.using(using).get_or_create(name=name)
-        if granted := [name for name in permissions if created or name in new_permissions]:
-            available = Permission.objects.using(using).filter(content_type__app_label__in=APP_LABELS)
-            by_name = {
-                f"{permission.content_type.app_label}.{permission.codename}": permission
-                for permission in available.select_related("content_type")
-            }
-            group.permissions.add(*(by_name[name] for name in granted if name in by_name))
+    return _get_permissions(using)
+
+
+def _get_permissions(using: str) -> dict[str, int]:
+    from django.contrib.auth.models import Permission
+
+    permissions = Permission.objects.using(using).filter(content_type__app_label__in=APP_LABELS)
+    rows = permissions.values_list("content_type__app_label", "codename", "pk")
+    return {f"{app_label}.{codename}": pk for app_label, codename, pk in rows}
 
 
 def delete_auth_groups(**_: Any) -> None:

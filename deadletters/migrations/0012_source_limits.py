@@ -1,6 +1,16 @@
 import django.contrib.postgres.fields
 from django.db import migrations, models
 
+from queues.sql import RunPostgreSQL
+
+FILL_RUN_SOURCES = """
+UPDATE deadletters_recovery_runs r
+   SET sources = (SELECT array_agg(DISTINCT l.source_table)
+                    FROM deadletters_recovery_items i JOIN wh_dead_letters l USING (dead_letter_id)
+                   WHERE i.run_id = r.run_id)
+ WHERE r.state IN ('ready', 'running', 'paused')
+"""
+
 
 class Migration(migrations.Migration):
     dependencies = [
@@ -52,4 +62,5 @@ class Migration(migrations.Migration):
             name="sources",
             field=django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), null=True, size=None),
         ),
+        RunPostgreSQL(FILL_RUN_SOURCES, RunPostgreSQL.noop),
     ]

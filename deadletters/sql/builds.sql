@@ -10,16 +10,23 @@ CREATE FUNCTION deadletters_follows_project(p_source text) RETURNS boolean LANGU
               FROM deadletters_generations b WHERE b.source = p_source ORDER BY b.last_seen_at DESC LIMIT 1) IS NOT FALSE
 $$;
 
--- Returns true if a build has been deployed where a source's letters are handled. Takes no locks.
+-- Returns true if a build has been deployed where a source's letters are handled. A connector followed the project
+-- before it had workers, so the project's builds of that time count too. Takes no locks.
 CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT EXISTS (SELECT FROM deadletters_generations b
                     WHERE b.build = p_build
-                      AND (b.source = p_source OR (b.source = '' AND deadletters_follows_project(p_source))))
+                      AND (b.source = p_source OR b.source = '' AND (
+                           deadletters_follows_project(p_source)
+                           OR NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)
+                              AND b.first_seen_at < (SELECT min(w.first_seen_at) FROM deadletters_source_workers w
+                                                      WHERE w.source = p_source))))
 $$;
 
--- Returns false if the build that a group waits for must be another source's: other sources have failed on other
--- builds, and this one has not. In a group with too many letters to tell, returns true. Takes no locks.
-CREATE FUNCTION deadletters_is_awaited_from(p_group uuid, p_build text, p_source text) RETURNS boolean
+-- A group waits for a build by name only. Returns true if that name can mean a build of p_source.
+--
+-- It cannot if only other sources have failed on a different build, because the fix or mute is then about them. In a
+-- group with too many letters to tell, returns true. Takes no locks.
+CREATE FUNCTION deadletters_build_concerns_source(p_group uuid, p_build text, p_source text) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM deadletters_group_fingerprints f JOIN deadletters_group_counts c USING (fingerprint, version)
@@ -43,7 +50,7 @@ END $$;
 CREATE FUNCTION deadletters_has_reached_group(p_group uuid, p_build text, p_sources text[]) RETURNS boolean
 LANGUAGE sql STABLE AS $$
     SELECT coalesce(bool_or(CASE WHEN deadletters_has_deployed(s.name, p_build)
-                                 THEN deadletters_is_awaited_from(p_group, p_build, s.name) ELSE false END),
+                                 THEN deadletters_build_concerns_source(p_group, p_build, s.name) ELSE false END),
                     deadletters_has_deployed('', p_build))
       FROM (SELECT DISTINCT c.source_table AS name
               FROM deadletters_group_fingerprints f JOIN deadletters_group_counts c USING (fingerprint, version)

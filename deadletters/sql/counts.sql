@@ -253,7 +253,7 @@ BEGIN
                        WHEN 'fixed' THEN CASE
                            WHEN e.last_seen_by_build ->> r.fixed_in_generation IS NULL THEN NULL
                            WHEN e.source_table <> ALL (r.fixed_sources) THEN NULL
-                           WHEN deadletters_is_awaited_from(f.group_id, r.fixed_in_generation, e.source_table)
+                           WHEN deadletters_build_concerns_source(f.group_id, r.fixed_in_generation, e.source_table)
                                THEN (e.last_seen_by_build ->> r.fixed_in_generation)::timestamptz END
                        END) AS regressed_at
               FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, source_table text,

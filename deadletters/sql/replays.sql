@@ -12,7 +12,8 @@
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
 --     build dead-lettered it, or to any service if that build is unknown. An imported letter is replayed only if its
 --     group is marked as fixed in this build.
---   * The build is one of the letter's source, or of this project (p_source is '') if the source follows the project.
+--   * The build is one of the letter's source, or of this project (p_source is '') if the source follows the project
+--     and has had no replay of its own on this build.
 --
 -- "recovery_status + 0" stops the planner from scanning all open letters instead of the group's. Takes no locks.
 CREATE FUNCTION deadletters_replayable_letters(p_group uuid, p_build text, p_source text, p_now timestamptz)
@@ -36,7 +37,10 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
             WHERE b.build = p_build AND b.source = p_source AND p_source IN ('', l.source_table)
               AND CASE
                   WHEN l.origin IS NOT NULL THEN fix.applies AND l.destination IS NOT NULL
-                      AND (p_source <> '' OR deadletters_follows_project(l.source_table))
+                      AND (p_source <> '' OR deadletters_follows_project(l.source_table) AND NOT EXISTS (
+                           SELECT FROM deadletters_recovery_runs r
+                            WHERE r.group_id = p_group AND r.generation = p_build AND r.kind = 'replay'
+                              AND r.replay_source = l.source_table))
                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                   WHEN l.source_table = 'wh_outbox' THEN
                       NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
@@ -58,6 +62,7 @@ RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off 
 $$;
 
 -- Returns up to p_limit groups that are marked as fixed in a build of p_source and still need a replay on it.
+-- A connector may have followed the project earlier, so the project's replay counts if it can have included its letters.
 CREATE FUNCTION deadletters_fixed_groups_to_replay(
     p_build text, p_source text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
@@ -66,7 +71,9 @@ CREATE FUNCTION deadletters_fixed_groups_to_replay(
      WHERE g.state = 'fixed' AND g.fixed_in_generation = p_build
        AND NOT EXISTS (SELECT FROM deadletters_recovery_runs r
                         WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay'
-                      AND r.replay_source = p_source)
+                          AND (r.replay_source = p_source
+                               OR r.replay_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
+                                  AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))
        AND EXISTS (SELECT FROM deadletters_replayable_letters(g.group_id, p_build, p_source, p_now))
      ORDER BY g.group_id
      LIMIT p_limit

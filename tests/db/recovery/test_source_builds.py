@@ -13,8 +13,9 @@ from deadletters.connectors.storage import store_messages
 from deadletters.groups.queries import trends
 from deadletters.groups.services import change_group
 from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryRun, RemoteSource, SourceWorker
-from deadletters.recovery import builds
+from deadletters.recovery import builds, services
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.queries import replays
 from deadletters.reports.overview import get_latest_builds
 from tests.support.claims import report_worker
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
@@ -166,3 +167,33 @@ def test_charts_mark_the_deploys_of_the_sources_that_they_show():
     assert get_labels(trends.get_overall_trend(span, now=now, source="shop")) == ["1.2 (shop)"]
     assert get_labels(trends.get_group_trend(group, span, now=now)) == ["1.1 (billing)", "p1"]
     assert [build.is_live for build in get_latest_builds("shop")] == [True]
+
+
+@pytest.mark.parametrize("follows_project_first", [True, False])
+def test_stopped_replay_stays_stopped_when_its_source_gains_or_loses_workers(admin_user, follows_project_first):
+    fail("partner", "")
+    triage(FIXED)
+    deploy_project("1.2")
+    if not follows_project_first:
+        create_worker("partner", build="1.2")
+    builds.check()
+    services.stop(user=admin_user, run_id=RecoveryRun.objects.get().pk)
+
+    if follows_project_first:
+        create_worker("partner", build="1.2")
+        builds.check()
+        assert not replays.fixed_groups_to_replay("1.2", "partner", 10)
+    else:
+        SourceWorker.objects.all().delete()
+    assert replay() == []
+
+
+@pytest.mark.parametrize(("source", "deployed"), [("partner", ["1.1"]), ("billing", [])])
+def test_connector_keeps_the_projects_builds_from_before_its_first_worker(sql, source, deployed):
+    Generation.objects.create(service="shop", build="1.1", first_seen_at=Now() - timedelta(days=1))
+    create_worker(source, build="1.2", first_seen_at=Now() - timedelta(hours=1))
+    deploy_project("1.3")
+    builds.check()
+
+    rows = sql("SELECT b FROM unnest(ARRAY['1.1', '1.3']) b WHERE deadletters_has_deployed(%s, b)", source)
+    assert [row["b"] for row in rows] == deployed

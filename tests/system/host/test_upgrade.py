@@ -59,6 +59,7 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
     assert all(before)
     assert read_contents(old_host) == before
     assert "queues.W010" not in old_host.manage("check", "--database", "default").stderr
+    assert old_host.query("SELECT sources FROM deadletters_recovery_runs") == [(["wh_inbox"],)]
     sources = set(old_host.query("SELECT error_fingerprint, source_table FROM wh_dead_letters"))
     assert set(old_host.query("SELECT fingerprint, source_table FROM deadletters_fingerprint_sources")) == sources
     assert set(old_host.query("SELECT fingerprint, source_table FROM deadletters_group_hours")) == sources

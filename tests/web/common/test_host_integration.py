@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 from django.apps import apps
-from django.contrib.auth.models import Group
+from django.contrib.auth.models import Group, Permission
 from django.db import OperationalError
-from django.db.migrations import Migration
+from django.db.models.signals import pre_migrate
 from django.template import engines
 from django.template.loader import get_template
 from django.test import Client, override_settings
@@ -83,15 +83,19 @@ def test_migrate_only_creates_missing_groups():
     assert Group.objects.get(name="Deadletters Leads").permissions.count() == len(GROUPS["Deadletters Leads"])
 
 
-@pytest.mark.parametrize(("migration", "expected"), [("0011_remote_sources", 3), ("0012_source_limits", 0)])
-def test_existing_leads_get_new_permissions_only_with_their_migration(migration, expected):
-    Group.permissions.through.objects.all().delete()
-
-    plan = [(Migration(migration, "deadletters"), False)]
-    after_migrate(apps.get_app_config("deadletters"), using="default", plan=plan)
-
+def test_existing_leads_get_a_new_permission_once_even_if_migrate_then_fails():
     granted = Group.permissions.through.objects.values_list("group__name", flat=True)
-    assert list(granted) == ["Deadletters Leads"] * expected
+    granted.model.objects.all().delete()
+    Permission.objects.filter(codename__endswith="_remotesource").delete()
+    config = apps.get_app_config("deadletters")
+
+    pre_migrate.send(config, app_config=config, using="default", apps=apps, plan=[], verbosity=0)
+    assert list(granted.all()) == ["Deadletters Leads"] * 3
+
+    granted.model.objects.all().delete()
+    pre_migrate.send(config, app_config=config, using="default", apps=apps, plan=[], verbosity=0)
+    after_migrate(config, using="default")
+    assert not granted.all()
 
 
 HOST = {
