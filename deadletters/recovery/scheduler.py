@@ -12,10 +12,11 @@ from uuid import UUID
 import structlog
 from django.db import connection, transaction
 from django.db.models import DurationField, ExpressionWrapper, Q
-from django.db.models.functions import Random
+from django.db.models.functions import Now, Random
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor
+from deadletters.core.rights import describe_sources
 from deadletters.filters.selection import Letters
 from deadletters.groups import refingerprint
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
@@ -28,7 +29,7 @@ from queues.store.controls import database_now
 log = structlog.get_logger(__name__)
 
 SCAN_ROWS = 500
-"""Letters per transaction, and therefore per run."""
+"""Letters per transaction, and therefore the most in a run."""
 SCAN_WINDOW = timedelta(seconds=45)
 """Tasks that start within this window count as one scan for the circuit breaker."""
 RECENT_FAILURE_AGE = timedelta(minutes=5)
@@ -52,6 +53,7 @@ _RECENT_SCANS_SQL = """
 SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')), sum(recent_failure_count)
   FROM deadletters_recovery_runs
  WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
+   AND (%s::text = ANY (sources)) IS NOT FALSE
  GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s
 """
 
@@ -82,8 +84,9 @@ def suspended_until(scans: Sequence[Scan], *, now: datetime) -> datetime | None:
 
 @dataclass(frozen=True, kw_only=True)
 class SchedulerStatus:
-    """The state of the circuit breaker: the end of the suspension, if any, and the latest scans, newest first."""
+    """The state of a source's circuit breaker: the end of its suspension, and its latest scans, newest first."""
 
+    source: str | None
     until: datetime | None
     scans: Sequence[Scan]
 
@@ -96,18 +99,33 @@ class SchedulerStatus:
         if self.until is None:
             return _("Scheduled recovery is active.")
         return _(
-            "Scheduled recovery is suspended until %(until)s UTC because letters keep failing right after they are"
-            " recovered. Manual recovery is not affected."
-        ) % {"until": f"{self.until:%Y-%m-%d %H:%M}"}
+            "Scheduled recovery for %(source)s is suspended until %(until)s UTC because letters keep failing right"
+            " after they are recovered. Manual recovery is not affected."
+        ) % {
+            "source": describe_sources([self.source]) if self.source else _("all sources"),
+            "until": f"{self.until:%Y-%m-%d %H:%M}",
+        }
 
 
-def get_status(now: datetime | None = None) -> SchedulerStatus:
-    """Return the state of the circuit breaker at `now`, which defaults to the database time."""
+def get_suspensions() -> list[SchedulerStatus]:
+    """Return the status of each source whose scheduled recovery is suspended."""
+    runs = RecoveryRun.objects.filter(
+        kind=RunKind.SCHEDULE, recent_failure_count__gt=0, created_at__gt=Now() - BREAKER_WINDOW
+    )
+    sources = runs.values_list("sources__0", flat=True).order_by("sources__0").distinct()
+    return [status for source in sources if (status := get_status(source=source)).is_suspended]
+
+
+def get_status(now: datetime | None = None, source: str | None = None) -> SchedulerStatus:
+    """Return the state of a source's circuit breaker at `now`, which defaults to the database time.
+
+    Without a source, the scans of all sources are counted together.
+    """
     now = now or database_now()
     with connection.cursor() as cursor:
-        cursor.execute(_RECENT_SCANS_SQL, [now - 2 * BREAKER_WINDOW, now, BREAKER_SCANS])
+        cursor.execute(_RECENT_SCANS_SQL, [now - 2 * BREAKER_WINDOW, now, source, BREAKER_SCANS])
         scans = [Scan(started_at=start, letters=letters, recent=recent) for start, letters, recent in cursor.fetchall()]
-    return SchedulerStatus(until=suspended_until(scans, now=now), scans=scans)
+    return SchedulerStatus(source=source, until=suspended_until(scans, now=now), scans=scans)
 
 
 def recover_due(*, seconds: float) -> ScanResult:
@@ -146,16 +164,17 @@ def _process_batch(scan_start: datetime) -> int:
     DeadLetter.objects.filter(pk__in=ungrouped).update(next_recovery_at=now + UNGROUPED_DELAY)
     if requested:  # An operator's request bypasses the circuit breaker.
         start_run(requested, scan_start, reason="Retry requested by an operator")
-    if by_policy:
-        _recover_unless_suspended(by_policy, scan_start)
+    sources = dict(DeadLetter.objects.filter(pk__in=by_policy).values_list("pk", "source_table"))
+    for source in sorted(set(sources.values())):  # One source's failure loop must not suspend the others.
+        _recover_unless_suspended([pk for pk in by_policy if sources[pk] == source], source, scan_start)
     return len(due_ids)
 
 
-def _recover_unless_suspended(ids: Sequence[UUID], scan_start: datetime) -> None:
+def _recover_unless_suspended(ids: Sequence[UUID], source: str, scan_start: datetime) -> None:
     letters = DeadLetter.objects.filter(pk__in=ids)
-    status = get_status(scan_start)
+    status = get_status(scan_start, source)
     if until := status.until:
-        log.warning("schedule_suspended", until=until.isoformat(), letters=len(ids))
+        log.warning("schedule_suspended", source=source, until=until.isoformat(), letters=len(ids))
         letters.update(next_recovery_at=until + ExpressionWrapper(Random() * RESUME_JITTER, DurationField()))
         return
     recent = 0
@@ -163,7 +182,7 @@ def _recover_unless_suspended(ids: Sequence[UUID], scan_start: datetime) -> None
         since = max(status.scans[0].started_at, scan_start - RECENT_FAILURE_AGE)
         recent = sum(failed_at > since for failed_at in letters.values_list("dead_lettered_at", flat=True))
     run_id = start_run(ids, scan_start)
-    RecoveryRun.objects.filter(pk=run_id).update(recent_failure_count=recent)
+    RecoveryRun.objects.filter(pk=run_id).update(recent_failure_count=recent, sources=[source])
 
 
 def try_lock() -> bool:

@@ -80,7 +80,7 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
         state = _STATE_BY_DECISION[row.decision]
     elif letter.next_recovery_at is None or row.next_recovery_at is None:
         state = RetryState.UNSCHEDULED
-    elif (suspended_until := scheduler.get_status(now).until) and suspended_until > row.next_recovery_at:
+    elif (until := scheduler.get_status(now, letter.source_table).until) and until > row.next_recovery_at:
         state = RetryState.SUSPENDED
     elif row.next_recovery_at <= now:
         state = RetryState.DUE

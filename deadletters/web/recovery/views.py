@@ -55,7 +55,7 @@ def run_list(request: HttpRequest) -> HttpResponse:
         context |= {
             "page": runs.list_runs(filters),
             "filter_objects": filter_objects.get_filter_objects(filters),
-            "schedule": scheduler.get_status(),
+            "suspensions": scheduler.get_suspensions(),
             "now": timezone.now(),
         }
     template = "_list_results.html" if wants_fragment(request) else "list.html"

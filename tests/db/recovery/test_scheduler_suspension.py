@@ -14,7 +14,9 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.registry import handles
 from queues.testing import drain
+from tests.support.html import get_text
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
+from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
@@ -120,3 +122,17 @@ def test_failure_loop_suspends_the_scheduler(handlers):
 
     assert [run.recent_failure_count for run in RecoveryRun.objects.order_by("created_at")] == [0, 1, 1, 1]
     assert scheduler.get_status().is_suspended
+
+
+def test_suspension_of_one_source_does_not_postpone_another(admin_client):
+    for _ in range(5):
+        advance_one_minute()
+        noisy = create_due_letter(dead_lettered_at=timezone.now(), failure_reason=5)
+        scan()
+    assert refreshed(noisy).next_recovery_at > timezone.now() + timedelta(minutes=45)
+
+    quiet = create_due_letter(source_table="wh_outbox")
+    scan()
+
+    assert scheduled_letter_ids()[-1] == id_set(quiet)
+    assert "inbox" in get_text(admin_client.get(get_url("run_list")), ".notice.bad")
