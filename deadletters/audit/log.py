@@ -40,23 +40,28 @@ def authorize(user: Any, permission: str, *, sources: Iterable[str] | None = Non
     Args:
         user: The acting user.
         permission: The permission's full name.
-        sources: The sources that the action affects. By default, the user needs the permission for every source. Pass
-            an empty tuple only if the sources are checked once they are known, or the action affects none.
+        sources: The sources that the action affects, or None if it affects every source.
 
     Raises:
         PermissionDenied: The user is anonymous or lacks the permission, whose name is the exception's message.
         SourceDenied: The user's permission is limited to other sources.
     """
-    if not user.is_authenticated or not user.has_perm(permission):
-        raise PermissionDenied(permission)
+    actor = authorize_ignoring_limits(user, permission)
     if refusal := explain_refusal(user, permission, sources):
         raise SourceDenied(refusal)
+    return actor
+
+
+def authorize_ignoring_limits(user: Any, permission: str) -> Actor:
+    """Like `authorize()`, for an action that affects no source, or whose sources are checked once they are known."""
+    if not user.is_authenticated or not user.has_perm(permission):
+        raise PermissionDenied(permission)
     return Actor(name=user.get_username(), id=str(user.pk))
 
 
 def authorize_selection(user: Any, permission: str, *querysets: QuerySet[DeadLetter]) -> Actor:
     """Like `authorize()`, but refuse only if the user may act on none of these letters. The caller skips the others."""
-    actor = authorize(user, permission, sources=())
+    actor = authorize_ignoring_limits(user, permission)
     if refusal := explain_selection_refusal(user, permission, *querysets):
         raise SourceDenied(refusal)
     return actor

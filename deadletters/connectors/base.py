@@ -130,7 +130,8 @@ class Connector:
     Attributes:
         name: The key in the CONNECTORS setting. It is the source of the connector's letters.
         label: The name of the other system, for display.
-        polls: Whether the periodic task and `dead_letters import` call `fetch`.
+        polls: Whether the periodic task and `dead_letters import` call `fetch`. Only messages that are fetched can
+            belong to a letter of another source.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
         runs_in_consumers: Whether failures and receipts come from the consumers themselves, and not from a broker.
@@ -143,7 +144,7 @@ class Connector:
     """
 
     label: ClassVar[str] = ""
-    polls: ClassVar[bool] = True
+    polls: bool = True
     imports_exclusively: ClassVar[bool] = True
     runs_in_consumers: ClassVar[bool] = False
     supports_edits: ClassVar[bool] = True

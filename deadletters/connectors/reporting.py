@@ -48,7 +48,7 @@ def report_receipt(*, user: Any, token: str) -> UUID | None:
         ValidationError: The token is malformed.
         DeadLetter.DoesNotExist: The token was not issued, or its source collects its own receipts.
     """
-    log.authorize(user, permissions.REPORT, sources=())
+    log.authorize_ignoring_limits(user, permissions.REPORT)
     secret = parse_token(token)
     if secret is None:
         raise field_error("token", _("is not a recovery token"))

@@ -341,7 +341,7 @@ class _Letters:
     def __init__(self, connector: Connector, entries: Sequence[_Entry]) -> None:
         token_ids = [entry.token.dead_letter_id for entry in entries if entry.token]
         source_ids = [source_id for entry in entries if entry.identity or entry.side for source_id in entry.source_ids]
-        # Reports and files say whatever their author likes, so they never reach the letters of another source.
+        # A report says whatever its author likes, so it never reaches the letters of another source.
         only_source = None if connector.polls else connector.name
         rows = fetch_all(_FIND_LETTERS_SQL, [uuid_array(token_ids), uuid_array(source_ids), only_source])
         letters = [_Letter(*row) for row in rows]

@@ -76,6 +76,11 @@ def get_allowed_sources(user: Any, *permissions: str) -> AllowedSources:
     return AllowedSources(frozenset.intersection(*limits) if limits else None)
 
 
+def combine_sources(first: list[str] | None, second: list[str] | None) -> list[str] | None:
+    """Return the sources that either of two decisions covers. None stands for every source."""
+    return None if first is None or second is None else sorted({*first, *second})
+
+
 def explain_refusal(user: Any, permission: str, sources: Iterable[str] | None) -> str:
     """Return why a user's limits forbid an action on these sources (None for every source), or "" if they do not."""
     allowed = get_allowed_sources(user, permission)

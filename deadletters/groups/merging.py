@@ -4,7 +4,7 @@ A merged group is replaced by a `GroupAlias` with the same ID, so its URL and le
 stores a snapshot from which the group can be restored. Letters keep their fingerprints.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from copy import copy
 from datetime import datetime
 from typing import Any
@@ -39,19 +39,19 @@ AUDITED_FIELDS = (
 def merge_groups(
     *,
     target_id: UUID,
-    source_ids: Collection[UUID],
+    merged_ids: Collection[UUID],
     user: Any,
     reason: str = "",
     row_versions: Mapping[UUID, int] | None = None,
 ) -> FailureGroup:
-    """Move the fingerprints and notes of the source groups to the target, and return the target.
+    """Move the fingerprints and notes of the merged groups to the target, and return the target.
 
     The target keeps its title, and takes over an owner, ticket or runbook that it lacks. It is held or muted
-    if any of the groups was. A fixed or resolved target is reopened if a source was neither.
+    if any of the groups was. A fixed or resolved target is reopened if a merged group was neither.
 
     Args:
         target_id: The group that remains.
-        source_ids: The groups to merge into it.
+        merged_ids: The groups to merge into it.
         user: Needs the triage permission. If the target stays fixed in a build, the letters that it receives can be
             replayed, so that also needs the recover permission.
         reason: A comment for the audit log.
@@ -63,8 +63,8 @@ def merge_groups(
         StaleChange: A group has changed since the user saw it.
         ValidationError: With the code "too_few_groups" or "too_many_fingerprints".
     """
-    actor = log.authorize(user, permissions.TRIAGE, sources=())
-    group_ids = {target_id, *source_ids}
+    actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
+    group_ids = {target_id, *merged_ids}
     if len(group_ids) < 2:
         raise ValidationError(_("Select at least two groups to merge."), code="too_few_groups")
     regrouping.lock_grouping()
@@ -72,6 +72,7 @@ def merge_groups(
     if missing := group_ids - groups.keys():
         raise FailureGroup.DoesNotExist(str(missing.pop()))
     authorize_groups(user, permissions.TRIAGE, group_ids)
+    _authorize_decisions(user, groups.values())
     if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
         raise StaleChange
     if GroupFingerprint.objects.filter(group__in=group_ids).count() > MAX_FINGERPRINTS:
@@ -82,24 +83,24 @@ def merge_groups(
     original = copy(target)
     muted_for = max(map(regrouping.count_until_unmuted, [target, *groups.values()]))
     if target.held_at:
-        target.held_at = database_now()  # Earlier releases of the sources' letters must not override the hold.
-    for source in groups.values():
+        target.held_at = database_now()  # Earlier releases of the merged letters must not override the hold.
+    for merged in groups.values():
         snapshot = {
-            "group": serializers.serialize("json", [source]),
-            "fingerprints": list(source.fingerprints.values_list("fingerprint", "version")),
-            "notes": list(source.notes.values_list("pk", flat=True)),
-            "aliases": [str(alias_id) for alias_id in source.aliases.values_list("pk", flat=True)],
+            "group": serializers.serialize("json", [merged]),
+            "fingerprints": list(merged.fingerprints.values_list("fingerprint", "version")),
+            "notes": list(merged.notes.values_list("pk", flat=True)),
+            "aliases": [str(alias_id) for alias_id in merged.aliases.values_list("pk", flat=True)],
         }
-        GroupAlias.objects.create(alias=source.pk, group=target, merged_by=actor.name, snapshot=snapshot)
-        source.fingerprints.update(group=target)
-        source.notes.update(group=target)
-        source.aliases.update(group=target)
-        target.first_seen_at = min(target.first_seen_at, source.first_seen_at)
-        target.last_seen_at = max(target.last_seen_at, source.last_seen_at)
-        if target.is_closed and not source.is_closed:
+        GroupAlias.objects.create(alias=merged.pk, group=target, merged_by=actor.name, snapshot=snapshot)
+        merged.fingerprints.update(group=target)
+        merged.notes.update(group=target)
+        merged.aliases.update(group=target)
+        target.first_seen_at = min(target.first_seen_at, merged.first_seen_at)
+        target.last_seen_at = max(target.last_seen_at, merged.last_seen_at)
+        if target.is_closed and not merged.is_closed:
             target.state, target.state_at = GroupState.ONGOING, timezone.now()
-        regrouping.inherit_triage(source, target)
-        source.delete()
+        regrouping.inherit_triage(merged, target)
+        merged.delete()
     if target.state == GroupState.FIXED:
         _authorize_replay(user, target)
     regrouping.save_regrouped(target, muted_for=muted_for)
@@ -138,11 +139,12 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
         StaleChange: The combined group has changed since the user saw it.
         ValidationError: With the code "not_separable", if either group would have no fingerprint.
     """
-    actor = log.authorize(user, permissions.TRIAGE, sources=())
+    actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
     regrouping.lock_grouping()
     alias = GroupAlias.objects.get(pk=group_id)
     combined = FailureGroup.objects.select_for_update().get(pk=alias.group_id)
     authorize_groups(user, permissions.TRIAGE, [combined.pk])
+    _authorize_decisions(user, [combined])
     if row_version not in (None, combined.row_version):
         raise StaleChange
     snapshot = alias.snapshot or {"fingerprints": []}
@@ -194,6 +196,15 @@ def get_merged_groups(group: FailureGroup) -> list[FailureGroup]:
         serializers.deserialize("json", snapshot["group"], ignorenonexistent=True) for snapshot in snapshots
     )
     return [next(objects).object for objects in restored]
+
+
+def _authorize_decisions(user: Any, groups: Iterable[FailureGroup]) -> None:
+    """Check that the user has all sources of the groups' holds and mutes, which regrouping spreads to other errors."""
+    for group in groups:
+        if group.is_held:
+            log.authorize(user, permissions.TRIAGE, sources=group.held_sources)
+        if group.is_muted(timezone.now()):
+            log.authorize(user, permissions.TRIAGE, sources=group.muted_sources)
 
 
 def _authorize_replay(user: Any, group: FailureGroup) -> None:

@@ -8,6 +8,7 @@ from django.db import connection
 from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
+from deadletters.core.rights import combine_sources
 from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupCount, GroupState, LegalHold, RecoveryStatus
 from queues.store.controls import database_now
 
@@ -21,30 +22,26 @@ def lock_grouping() -> None:
         cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_groups'))")
 
 
-def inherit_triage(source: FailureGroup, target: FailureGroup) -> None:
-    """Give `target` the hold and the later mute time of `source`, and other triage that it lacks. Does not save.
+def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
+    """Give `target` the hold and the later mute time of `previous`, and other triage that it lacks. Does not save.
 
     A mute until a letter count depends on the new count; see `save_regrouped`.
     """
-    target.owner = target.owner or source.owner
-    target.ticket = target.ticket or source.ticket
-    target.runbook = target.runbook or source.runbook
+    target.owner = target.owner or previous.owner
+    target.ticket = target.ticket or previous.ticket
+    target.runbook = target.runbook or previous.runbook
     now = timezone.now()
-    if source.is_muted(now):
-        target.muted_sources = _combine(source.muted_sources, target.muted_sources if target.is_muted(now) else [])
-    if source.held_at:
-        target.held_sources = _combine(source.held_sources, target.held_sources if target.held_at else [])
-    target.muted_until = max(filter(None, [target.muted_until, source.muted_until]), default=None)
-    target.muted_until_generation = target.muted_until_generation or source.muted_until_generation
-    if source.held_at and not target.held_at:
+    if previous.is_muted(now):
+        already_muted = target.muted_sources if target.is_muted(now) else []
+        target.muted_sources = combine_sources(previous.muted_sources, already_muted)
+    if previous.held_at:
+        target.held_sources = combine_sources(previous.held_sources, target.held_sources if target.held_at else [])
+    target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)
+    target.muted_until_generation = target.muted_until_generation or previous.muted_until_generation
+    if previous.held_at and not target.held_at:
         # The hold starts now, so that earlier releases of the target's letters do not override it.
         target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, database_now()
         target.state, target.state_at = GroupState.HELD, timezone.now()
-
-
-def _combine(first: list[str] | None, second: list[str] | None) -> list[str] | None:
-    """Return the sources that either of two decisions covers. None stands for every source."""
-    return None if first is None or second is None else sorted({*first, *second})
 
 
 def count_until_unmuted(group: FailureGroup) -> int:
@@ -52,10 +49,10 @@ def count_until_unmuted(group: FailureGroup) -> int:
     return max((group.muted_until_count or 0) - group.letters, 0)
 
 
-def copy_legal_holds(source: FailureGroup, target: FailureGroup) -> None:
-    """Copy the active legal holds on `source`, and on the groups merged into it, to `target`."""
+def copy_legal_holds(previous: FailureGroup, target: FailureGroup) -> None:
+    """Copy the active legal holds on `previous`, and on the groups merged into it, to `target`."""
     active = LegalHold.objects.filter(lifted_at=None)
-    holds = active.filter(Q(group_id=source.pk) | Q(group_id__in=source.aliases.values("alias")))
+    holds = active.filter(Q(group_id=previous.pk) | Q(group_id__in=previous.aliases.values("alias")))
     for values in holds.values("reason", "placed_by", "placed_at"):
         if not active.filter(group_id=target.pk, **values).exists():
             LegalHold.objects.create(group_id=target.pk, **values)

@@ -11,7 +11,7 @@ from django.db.models.functions import Now
 from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
-from deadletters.core.rights import get_allowed_sources
+from deadletters.core.rights import combine_sources, get_allowed_sources
 from deadletters.groups.queries import counts, lookup
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.letters.services.changes import ChangeSet
@@ -19,7 +19,8 @@ from deadletters.models import Disposition, FailureGroup, GroupState, RecoverySt
 from deadletters.policies import apply
 
 MUTE_FIELDS = {"muted_until", "muted_until_generation", "muted_until_count"}
-INHERITED_FIELDS = {"operator_disposition", *MUTE_FIELDS}
+FIX_FIELDS = {"state", "fixed_in_generation"}
+INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", *MUTE_FIELDS}
 """Changes to these fields are applied to the group's letters."""
 
 
@@ -39,12 +40,13 @@ def change_group(
     Holds and mutes reach the first batch of letters immediately and the rest in the background.
 
     Letters of other sources can join the group later. So if the user's permissions are limited, a hold, mute or fix
-    covers only the sources that they have now.
+    covers only the sources that they have now. Repeating a decision extends it to the user's sources.
 
     Args:
         group_id: The group to change.
-        user: Needs the triage permission for all sources of the group's letters, unless `may_end` applies. Marking the
-            group as fixed in a build replays its letters, so that also needs the recover permission.
+        user: Needs the triage permission for all sources of the group's letters, except to end a decision that covers
+            only their own. Marking the group as fixed in a build replays its letters, so that also needs the recover
+            permission.
         changes: New values for fields of `GroupTriageForm`.
         reason: A comment for the audit log.
         row_version: The version that the user saw, or None to skip the check.
@@ -57,15 +59,16 @@ def change_group(
         StaleChange: The group has changed since the user saw it.
         ValidationError: A field cannot be changed or its value is invalid.
     """
-    actor = log.authorize(user, permissions.TRIAGE, sources=())
+    actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
     group = FailureGroup.objects.select_for_update(no_key=True).get(pk=group_id)
-    if not may_end(user, group, changes):
+    if not ends_own_decision(user, group, changes):
         authorize_groups(user, permissions.TRIAGE, [group_id])
     if row_version not in (None, group.row_version):
         raise StaleChange
     cleaned = GroupTriageForm(changes, instance=group, reason=reason).get_values()
     if open_count is not None and cleaned.get("state") == GroupState.RESOLVED and count_open(group) > open_count:
         raise StaleChange
+    cleaned = {**cleaned, **_extend_decisions(user, group, cleaned)}
     changed = ChangeSet.compare(group, cleaned)
     if not changed:
         return changed
@@ -78,10 +81,7 @@ def change_group(
             cleaned["state"] = GroupState.ONGOING.value
         changed = ChangeSet.compare(group, cleaned)
     values = {**changed.after, "row_version": F("row_version") + 1}
-    if cleaned.get("state", group.state) == GroupState.FIXED and changed.after.keys() & {
-        "state",
-        "fixed_in_generation",
-    }:
+    if cleaned.get("state", group.state) == GroupState.FIXED and changed.after.keys() & FIX_FIELDS:
         authorize_groups(user, permissions.RECOVER, [group_id])
         values["fixed_sources"] = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
 
@@ -93,6 +93,8 @@ def change_group(
     if disposition is not None:
         values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
         values["held_sources"] = sources
+    elif "held_sources" in changed.after:
+        values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
     FailureGroup.objects.filter(pk=group_id).update(**values)
     if INHERITED_FIELDS.intersection(changed.after):
         apply.enqueue_group_update(group_id)
@@ -101,19 +103,36 @@ def change_group(
     return changed
 
 
+def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:
+    """Return the sources of each hold, mute or fix that `values` repeats, with the user's sources added."""
+    differing = ChangeSet.compare(group, values).after.keys()
+    sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
+    extended = {}
+    if group.is_held and values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
+        extended["held_sources"] = combine_sources(group.held_sources, sources)
+    if any(values.get(name) for name in MUTE_FIELDS) and not differing & MUTE_FIELDS:
+        extended["muted_sources"] = combine_sources(group.muted_sources, sources)
+    if group.state == GroupState.FIXED and values.keys() & FIX_FIELDS and not differing & FIX_FIELDS:
+        sources = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
+        extended["fixed_sources"] = combine_sources(group.fixed_sources, sources)
+    return extended
+
+
 def authorize_groups(user: Any, permission: str, group_ids: Iterable[UUID]) -> None:
     """Raise `PermissionDenied` unless the user has a permission for all sources of the letters in each group."""
     if not get_allowed_sources(user, permission).is_all:
-        log.authorize(user, permission, sources=())
+        log.authorize_ignoring_limits(user, permission)
         for letters in counts.count_by_group(list(group_ids)).values():
             log.authorize(user, permission, sources=letters.sources)
 
 
-def may_end(user: Any, group: FailureGroup, changes: Mapping[str, object]) -> bool:
-    """Return True if the changes only end a hold or mute that covers no other sources than the user's."""
+def ends_own_decision(user: Any, group: FailureGroup, changes: Mapping[str, object]) -> bool:
+    """Return True if the changes only end a hold, mute or fix that covers no other sources than the user's."""
     sources = get_allowed_sources(user, permissions.TRIAGE)
     if changes == {"operator_disposition": Disposition.NONE}:
         return group.is_held and sources.covers(group.held_sources)
+    if changes.get("state") == GroupState.ONGOING and changes.keys() <= FIX_FIELDS:
+        return group.state == GroupState.FIXED and sources.covers(group.fixed_sources)
     is_unmute = bool(changes) and changes.keys() <= MUTE_FIELDS and not any(changes.values())
     return is_unmute and any(getattr(group, name) for name in MUTE_FIELDS) and sources.covers(group.muted_sources)
 

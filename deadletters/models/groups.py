@@ -5,6 +5,7 @@ Triggers append deltas instead of updating shared counter rows, so concurrent fa
 these models `version` is the version of the fingerprint algorithm and `n` is a number of letters.
 """
 
+from collections.abc import Iterable
 from datetime import datetime
 
 from django.contrib.postgres.fields import ArrayField
@@ -122,9 +123,9 @@ class FailureGroup(models.Model):
         """True if the group is resolved, or marked as fixed in a build."""
         return self.state in (GroupState.FIXED, GroupState.RESOLVED)
 
-    def is_muted(self, now: datetime, source: str | None = None) -> bool:
-        """Return True if any of the group's mute conditions still applies, and covers `source` if that is given."""
-        if source and self.muted_sources is not None and source not in self.muted_sources:
+    def is_muted(self, now: datetime, sources: Iterable[str] = ()) -> bool:
+        """Return True if any of the group's mute conditions still applies, and covers each of `sources`."""
+        if self.muted_sources is not None and not set(sources) <= set(self.muted_sources):
             return False
         return bool(
             (self.muted_until and self.muted_until > now)

@@ -9,7 +9,7 @@ from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
@@ -170,7 +170,7 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
 
 
 def _authorize_and_lock(user: Any, pause_id: int) -> tuple[Actor, SourcePause]:
-    authorize(user, permissions.TRIAGE, sources=())
+    authorize_ignoring_limits(user, permissions.TRIAGE)
     source_pause = SourcePause.objects.select_for_update().get(pk=pause_id)
     sources = get_affected_sources(source_pause.source, source_pause.value)
     return authorize(user, permissions.TRIAGE, sources=sources), source_pause

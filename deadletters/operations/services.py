@@ -8,7 +8,7 @@ from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize
+from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import reason_required
@@ -76,7 +76,7 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
         ValidationError: The reason is blank.
         ObjectDoesNotExist: The message is no longer queued.
     """
-    authorize(user, permissions.TRIAGE, sources=())
+    authorize_ignoring_limits(user, permissions.TRIAGE)
     reason = _clean_reason(reason)
     if not reason:
         raise reason_required(_("to dead-letter a message"))
@@ -122,7 +122,7 @@ def unblock_stream(*, queue: str, stream_id: UUID, held_by: UUID, user: Any, rea
 
 def _authorize_message(user: Any, permission: str, source: str, message_id: UUID) -> tuple[Actor, Any]:
     """Return the actor, and the message as it is before the action."""
-    authorize(user, permission, sources=())
+    authorize_ignoring_limits(user, permission)
     columns = ("attempts", "delays", "releases", "scheduled_for", "dead_letter_id", "failure_reason")
     queued = MODELS[source]._default_manager.filter(pk=message_id, processed_at=None)
     message: Any = queued.only(*columns, *(["destination"] if source == Source.OUTBOX else [])).get()

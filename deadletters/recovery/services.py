@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
-from deadletters.audit.log import Actor, authorize, authorize_selection
+from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, authorize_selection
 from deadletters.common.text import make_storable
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
@@ -101,7 +101,7 @@ def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int 
 
     Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
     """
-    authorize(user, permissions.EDIT_PAYLOAD, sources=())
+    authorize_ignoring_limits(user, permissions.EDIT_PAYLOAD)
     actor, run = _lock_unstarted(user, run_id, row_version)
     authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     store.update_run(run_id, patch=patch.text if patch else "", patched_by=actor.name if patch else "")
@@ -215,7 +215,7 @@ def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: A
 
 def _authorize_and_lock(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
     """Check the permission and lock a run that is neither stopping nor ended."""
-    authorize(user, permissions.RECOVER, sources=())
+    authorize_ignoring_limits(user, permissions.RECOVER)
     run = RecoveryRun.objects.select_for_update().get(pk=run_id)
     actor = authorize(user, permissions.RECOVER, sources=run.sources)
     if run.stop_reason or run.has_ended:

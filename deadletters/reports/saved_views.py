@@ -66,7 +66,7 @@ def create_view(*, user: Any, name: str, query: str, is_shared: bool) -> SavedVi
         ValidationError: The query is invalid; or, with the code "invalid_view", the name is invalid or taken, or
             the user has too many views.
     """
-    actor = log.authorize(user, permissions.TRIAGE if is_shared else permissions.VIEW, sources=())
+    actor = log.authorize_ignoring_limits(user, permissions.TRIAGE if is_shared else permissions.VIEW)
     if SavedView.objects.filter(owner_id=str(user.pk), page=PAGE).count() >= MAX_VIEWS:
         message = _("You can save at most %(limit)s views. Delete one first.") % {"limit": MAX_VIEWS}
         raise ValidationError(message, code="invalid_view")
@@ -87,7 +87,7 @@ def update_view(*, view_id: int, user: Any, name: str, is_shared: bool, query: s
     actor = log.authorize(user, permissions.VIEW)
     view = SavedView.objects.select_for_update().get(pk=view_id, page=PAGE, owner_id=str(user.pk))
     if is_shared and not view.is_shared:
-        log.authorize(user, permissions.TRIAGE, sources=())
+        log.authorize_ignoring_limits(user, permissions.TRIAGE)
     before = _get_audited_values(view)
     view.is_shared = is_shared
     _clean_and_save(view, name, query)

@@ -11,7 +11,7 @@ from django.db.models import Q
 from deadletters.core import visits
 from deadletters.core.db import fetch_all
 from deadletters.groups.queries import counts, sources
-from deadletters.models import FailureGroup, RecoveryStatus, RunState
+from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from queues.core.redaction import mask_text
 
 TREND_HOURS = 24
@@ -82,6 +82,13 @@ class GroupRow:
         return sum(self.hours)
 
     @property
+    def has_state(self) -> bool:
+        """False if the group is held or fixed only for other sources than the one that is counted."""
+        limits = {GroupState.HELD.value: self.group.held_sources, GroupState.FIXED.value: self.group.fixed_sources}
+        covered = limits.get(self.group.state)
+        return not self.source or covered is None or self.source in covered
+
+    @property
     def is_all_recovered(self) -> bool:
         return 0 < self.total == self.by_status.get(RecoveryStatus.RECOVERED)
 
@@ -143,7 +150,7 @@ def build_rows(
                 first_seen_at=first_seen_at,
                 last_seen_at=last_seen_at,
                 hours=[by_hour[hour] for hour in hours],
-                is_muted=group.is_muted(now, source),
+                is_muted=group.is_muted(now, [source] if source else all_sources.by_source),
                 is_unread=group.pk in unread,
                 failed_again=min(failed_again.get(group.pk, 0), FAILED_AGAIN_CAP),
                 active_run_id=active_run_ids.get(group.pk),

@@ -4,6 +4,7 @@ import shutil
 import sys
 from collections import Counter
 from contextlib import ExitStack, suppress
+from copy import copy
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any
@@ -15,6 +16,7 @@ from deadletters.connectors import Connector, ConnectorError, importer, jsonline
 from deadletters.connectors.registry import get_connector, get_connectors
 from deadletters.connectors.storage import ImportOutcome
 from deadletters.core import permissions
+from deadletters.core.rights import get_allowed_sources
 from deadletters.management.subcommands.base import (
     FAILURE,
     SUCCESS,
@@ -36,7 +38,7 @@ def register(subparsers: Any) -> None:
 
 
 def handle_import(context: Context) -> int:
-    log.authorize(context.user, permissions.TRIAGE, sources=())
+    log.authorize_ignoring_limits(context.user, permissions.TRIAGE)
     path = context.options.file
     try:
         connectors = [get_connector(name) for name in context.options.names]
@@ -46,6 +48,10 @@ def handle_import(context: Context) -> int:
         if len(connectors) > 1:
             raise UsageError("A file can be imported into only one connector.")
         connectors = connectors or [jsonlines.FileSource("file")]
+        if not get_allowed_sources(context.user, permissions.TRIAGE).is_all:
+            # Treat the lines as reports, which cannot reach the letters of other sources.
+            connectors = [copy(connectors[0])]
+            connectors[0].polls = False
     elif pushed := [connector.name for connector in connectors if not connector.polls]:
         raise UsageError(f"{pushed[0]} reports its own failures, so there is nothing to fetch.")
     elif not connectors:

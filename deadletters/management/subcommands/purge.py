@@ -5,7 +5,7 @@ from typing import Any
 
 from django.template.defaultfilters import pluralize
 
-from deadletters.audit.log import authorize, authorize_selection
+from deadletters.audit.log import authorize_ignoring_limits, authorize_selection
 from deadletters.core import permissions
 from deadletters.core.rights import describe_sources, get_allowed_sources
 from deadletters.letters.queries import listing
@@ -32,7 +32,7 @@ def register(subparsers: Any) -> None:
 
 def handle_purge(context: Context) -> int:
     """Purge with one transaction per batch, and report each letter that could not be purged."""
-    authorize(context.user, permissions.PURGE, sources=())
+    authorize_ignoring_limits(context.user, permissions.PURGE)
     options = context.options
     filters = get_selection_filter(options)
     arguments = {"user": context.user, "reason": options.comment, "unblock_streams": options.unblock_streams}

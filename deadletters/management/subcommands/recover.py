@@ -9,7 +9,7 @@ from django.core.management.base import CommandError
 from django.db import transaction
 from django.template.defaultfilters import pluralize
 
-from deadletters.audit.log import authorize, authorize_letter
+from deadletters.audit.log import authorize_ignoring_limits, authorize_letter
 from deadletters.core import permissions
 from deadletters.core.rights import SourceDenied, explain_refusal
 from deadletters.filters.selection import Letters, Matching, Scope
@@ -121,7 +121,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
     patch = Patch(read_file(options.patch_file)) if options.patch_file else None
     # Fail before creating a run that could not be started.
     if patch:
-        authorize(context.user, permissions.EDIT_PAYLOAD, sources=())
+        authorize_ignoring_limits(context.user, permissions.EDIT_PAYLOAD)
     if not (options.yes or options.dry_run or sys.stdin.isatty()):
         raise UsageError(f"{scope.describe()}: pass --yes to confirm the recovery.")
 

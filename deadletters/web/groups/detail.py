@@ -19,7 +19,7 @@ from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
-from deadletters.groups.services import may_end
+from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.letters.queries.rows import with_subjects
@@ -138,14 +138,15 @@ def _get_header_context(
     forms: dict[str, GroupActionForm] = {}
     allowed = get_allowed_sources(request.user, permissions.TRIAGE)
     if allowed.covers(row.all_sources.sources):
-        names = (
-            "assign",
-            "unmute" if group.is_muted(now) else "mute",
-            "release" if group.is_held else "hold",
-            "reopen" if group.is_closed else "resolve",
-            "links",
-            "unmerge",
-        )
+        names = ["assign", "links", "unmerge"]
+        for is_active, covered, start, end in (
+            (group.is_muted(now), group.muted_sources, "mute", "unmute"),
+            (group.is_held, group.held_sources, "hold", "release"),
+            (group.is_closed, group.fixed_sources if group.state == GroupState.FIXED else None, "resolve", "reopen"),
+        ):
+            names.append(end if is_active else start)
+            if is_active and covered is not None and row.all_sources.by_source.keys() - covered:
+                names.append(start)  # Extends the decision to the other sources.
         forms = {name: ACTION_FORMS[name](group=group, user=request.user) for name in names}
         if "resolve" in forms:
             forms["resolve"].initial["open_count"] = row.open_in_all_sources
@@ -154,8 +155,8 @@ def _get_header_context(
         if rejected_form:
             forms[rejected_form.name] = rejected_form
     elif allowed:
-        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release"))
-        forms = {form.name: form for form in endings if may_end(request.user, group, form.get_changes())}
+        endings = (ACTION_FORMS[name](group=group, user=request.user) for name in ("unmute", "release", "reopen"))
+        forms = {form.name: form for form in endings if ends_own_decision(request.user, group, form.get_changes())}
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),
         (_("Muted only for"), group.is_muted(now) and group.muted_sources),

@@ -148,7 +148,7 @@ def merge(request: HttpRequest) -> HttpResponse:
         if is_valid:
             target = merging.merge_groups(
                 target_id=form.cleaned_data["target"],
-                source_ids=[seen.id for seen in selection],
+                merged_ids=[seen.id for seen in selection],
                 user=request.user,
                 reason=form.cleaned_data["reason"],
                 row_versions={seen.id: seen.row_version for seen in selection},

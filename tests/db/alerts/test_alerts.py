@@ -175,7 +175,7 @@ def test_spike_counts_all_fingerprints_of_a_merged_group(webhooks, fail, operato
     assert webhooks == []
 
     target_id, source_id = FailureGroup.objects.values_list("pk", flat=True)
-    merge_groups(target_id=target_id, source_ids=[source_id], user=operator)
+    merge_groups(target_id=target_id, merged_ids=[source_id], user=operator)
     check()
 
     assert len(webhooks) == 1

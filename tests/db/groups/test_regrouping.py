@@ -160,7 +160,7 @@ def test_merge_combines_letters_notes_and_links(operator, groups):
     change_group(group_id=source.pk, user=operator, changes={"ticket": "OPS-1"})
     change_group(group_id=target.pk, user=operator, changes={"state": "resolved"})
 
-    merged = merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator, reason="Same outage")
+    merged = merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator, reason="Same outage")
 
     assert (merged.letters, merged.ticket, merged.state, get_notes(merged)) == (2, "OPS-1", "ongoing", ["Known"])
     assert lookup.get_group(source.pk) == target
@@ -173,7 +173,7 @@ def test_combined_group_shows_history_of_merged_group(operator, groups):
     run = create_run(group_id=source.pk)
     change_group(group_id=source.pk, user=operator, changes={"owner": "olga"}, reason="On call")
 
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator, reason="Same outage")
+    merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator, reason="Same outage")
 
     assert [row.run for row in list_group_runs(target.pk)] == [run]
     assert [event.text for event in timeline.for_group(target.pk).events] == ["Same outage", "On call"]
@@ -183,7 +183,7 @@ def test_unmerge_restores_group_with_later_letters(operator, groups):
     target, source, _ = groups
     source.notes.create(text="Before", author="ann")
     change_group(group_id=source.pk, user=operator, changes={"owner": "olga", "state": "resolved"})
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
+    merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator)
     target.notes.create(text="After", author="ann")
     later = create_letter(error=ERRORS[1], dead_lettered_at=timezone.now())
     refingerprint.update_groups()
@@ -202,7 +202,7 @@ def test_merge_and_unmerge_release_no_hold(operator, groups):
     target, source, _ = groups
     set_hold(source, operator, held=True)
 
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
+    merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator)
     assert get_held_errors() == ERRORS[:2]
     unmerge_group(group_id=source.pk, user=operator)
     assert get_held_errors() == ERRORS[:2]
@@ -212,7 +212,7 @@ def test_merge_and_unmerge_release_no_hold(operator, groups):
 
 def test_legal_hold_on_combined_group_survives_unmerge(operator, groups, sql):
     target, source, _ = groups
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
+    merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator)
     LegalHold.objects.create(group_id=target.pk, reason="Audit", placed_by="ann")
 
     unmerge_group(group_id=source.pk, user=operator)
@@ -223,8 +223,8 @@ def test_legal_hold_on_combined_group_survives_unmerge(operator, groups, sql):
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
 def test_nested_merges_can_be_undone_in_any_order(operator, groups, order):
-    merge_groups(target_id=groups[1].pk, source_ids=[groups[0].pk], user=operator)
-    merge_groups(target_id=groups[2].pk, source_ids=[groups[1].pk], user=operator)
+    merge_groups(target_id=groups[1].pk, merged_ids=[groups[0].pk], user=operator)
+    merge_groups(target_id=groups[2].pk, merged_ids=[groups[1].pk], user=operator)
     assert lookup.get_group(groups[0].pk) == groups[2]
 
     for index in order:
@@ -237,7 +237,7 @@ def test_merge_survives_refingerprinting(operator):
     letters = [create_letter(error=error) for error in ("KeyError: a", "OSError: b")]
     rollup.roll_up()
     target, source = map(get_letter_group, letters)
-    merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
+    merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator)
 
     refingerprint.update_groups()
     assert FailureGroup.objects.get().letters == 2
@@ -248,15 +248,15 @@ def test_merge_survives_refingerprinting(operator):
 
 def test_merge_and_unmerge_check_permission_and_version(operator, groups):
     target, source, merged = groups
-    merge_groups(target_id=target.pk, source_ids=[merged.pk], user=operator)
+    merge_groups(target_id=target.pk, merged_ids=[merged.pk], user=operator)
     viewer = create_user("vera", "Viewers")
 
     with pytest.raises(PermissionDenied):
-        merge_groups(target_id=target.pk, source_ids=[source.pk], user=viewer)
+        merge_groups(target_id=target.pk, merged_ids=[source.pk], user=viewer)
     with pytest.raises(PermissionDenied):
         unmerge_group(group_id=merged.pk, user=viewer)
     with pytest.raises(StaleChange):
-        merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator, row_versions={target.pk: 1})
+        merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator, row_versions={target.pk: 1})
     with pytest.raises(StaleChange):
         unmerge_group(group_id=merged.pk, user=operator, row_version=1)
 
@@ -266,7 +266,7 @@ def test_merge_size_is_validated(operator, groups, monkeypatch, count, code):
     monkeypatch.setattr(merging, "MAX_FINGERPRINTS", 2)
 
     with pytest.raises(ValidationError) as error:
-        merge_groups(target_id=groups[0].pk, source_ids=[group.pk for group in groups[:count]], user=operator)
+        merge_groups(target_id=groups[0].pk, merged_ids=[group.pk for group in groups[:count]], user=operator)
 
     assert error.value.code == code
 
@@ -275,7 +275,7 @@ def test_merge_size_is_validated(operator, groups, monkeypatch, count, code):
 def test_only_one_of_two_opposite_merges_succeeds(operator, groups):
     def merge(target, source):
         with suppress(FailureGroup.DoesNotExist):
-            merge_groups(target_id=target.pk, source_ids=[source.pk], user=operator)
+            merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator)
 
     run_concurrently(lambda: merge(groups[0], groups[1]), lambda: merge(groups[1], groups[0]), rollup.roll_up)
 
@@ -290,7 +290,7 @@ def test_merge_holds_a_letter_that_was_released_from_another_hold(groups, operat
     for action in ("hold", "release"):
         change_letter(dead_letter_id=letter.pk, user=operator, action=action)
 
-    merge_groups(target_id=groups[target].pk, source_ids=[groups[1 - target].pk], user=operator)
+    merge_groups(target_id=groups[target].pk, merged_ids=[groups[1 - target].pk], user=operator)
 
     assert get_held_errors() == sorted(ERRORS[:2])
 
@@ -315,7 +315,7 @@ def get_decisions(errors):
 def test_mute_survives_merging_and_unmerging(groups, operator, mute, decision, muted):
     change_group(group_id=groups[muted].pk, user=operator, changes=mute)
 
-    merge_groups(target_id=groups[0].pk, source_ids=[groups[1].pk, groups[2].pk], user=operator)
+    merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk, groups[2].pk], user=operator)
     assert get_decisions(ERRORS) == {decision}
 
     unmerge_group(group_id=groups[2].pk, user=operator)
@@ -327,14 +327,14 @@ def test_merge_keeps_the_later_mute(groups, operator):
     for group, time in zip(groups, times, strict=True):
         change_group(group_id=group.pk, user=operator, changes={"muted_until": time})
 
-    merged = merge_groups(target_id=groups[0].pk, source_ids=[groups[1].pk, groups[2].pk], user=operator)
+    merged = merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk, groups[2].pk], user=operator)
 
     assert merged.muted_until == max(times)
 
 
 def test_restoring_a_fixed_group_needs_the_recover_permission(groups, operator):
     change_group(group_id=groups[1].pk, user=operator, changes={"state": "fixed", "fixed_in_generation": "v9"})
-    merge_groups(target_id=groups[0].pk, source_ids=[groups[1].pk], user=operator)
+    merge_groups(target_id=groups[0].pk, merged_ids=[groups[1].pk], user=operator)
     user = create_user("triager")
     user.user_permissions.set(Permission.objects.filter(codename__in=["triage", "view_deadletter"]))
 

@@ -1,5 +1,6 @@
 """Permissions that auth groups limit to sources, in every interface."""
 
+import json
 from datetime import timedelta
 from itertools import count
 from uuid import uuid4
@@ -40,6 +41,7 @@ from deadletters.parsing.patches import Patch
 from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays
+from deadletters.reports.overview import get_top_groups
 from queues.models import SourcePause
 from tests.support import shell
 from tests.support.access_table import API_RULES
@@ -49,6 +51,7 @@ from tests.support.api import APIClient
 from tests.support.changes import table_checksums
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
+from tests.support.protocol import RemoteWorker
 from tests.support.rows import insert_row
 from tests.support.urls import get_url
 
@@ -57,6 +60,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 INBOX, OUTBOX = "wh_inbox", "wh_outbox"
 HOLD, RELEASE = {"operator_disposition": Disposition.HOLD_INDEFINITELY}, {"operator_disposition": Disposition.NONE}
 FIXED = {"state": "fixed", "fixed_in_generation": "build-2"}
+MUTE = {"muted_until_generation": "build-9"}
 _numbers = count()
 
 
@@ -343,7 +347,7 @@ def test_group_that_spans_other_sources_accepts_only_notes(member):
             change_group(group_id=mixed.pk, user=member, changes=changes)
     for target, source in ((own, mixed), (mixed, own)):
         with pytest.raises(SourceDenied):
-            merging.merge_groups(target_id=target.pk, source_ids=[source.pk], user=member)
+            merging.merge_groups(target_id=target.pk, merged_ids=[source.pk], user=member)
 
 
 @pytest.mark.parametrize("is_merged", [False, True])
@@ -355,7 +359,7 @@ def test_hold_or_mute_does_not_cover_sources_that_join_later(member, start, end,
     change_group(group_id=get_group(own).pk, user=member, changes=start)
     if is_merged:
         target = get_group(create_in_group(INBOX, "b" * 16))
-        merging.merge_groups(target_id=target.pk, source_ids=[get_group(own).pk], user=member)
+        merging.merge_groups(target_id=target.pk, merged_ids=[get_group(own).pk], user=member)
     later, other = create_in_group(INBOX), create_in_group(OUTBOX, status=RecoveryStatus.PERMANENTLY_FAILED)
     services.change_letter(dead_letter_id=other.pk, user=create_user("olga", "Operators"), action="reopen")
 
@@ -384,6 +388,71 @@ def test_hold_for_every_source_cannot_be_ended_once_others_have_joined(member, a
         change_group(group_id=group.pk, user=member, changes=RELEASE)
 
 
+@pytest.mark.parametrize("changes", [HOLD, MUTE])
+def test_merging_and_unmerging_cannot_spread_a_decision_for_every_source(member, admin_user, changes):
+    decided, own = get_group(create_in_group(INBOX)), get_group(create_in_group(INBOX, "b" * 16))
+    change_group(group_id=decided.pk, user=admin_user, changes=changes)
+
+    for target, merged in ((decided, own), (own, decided)):
+        with pytest.raises(SourceDenied):
+            merging.merge_groups(target_id=target.pk, merged_ids=[merged.pk], user=member)
+    merging.merge_groups(target_id=decided.pk, merged_ids=[own.pk], user=admin_user)
+    with pytest.raises(SourceDenied):
+        merging.unmerge_group(group_id=own.pk, user=member)
+
+
+@pytest.mark.parametrize(("changes", "action"), [(HOLD, "hold"), (MUTE, "mute"), (FIXED, "resolve")])
+def test_repeating_a_decision_extends_it_to_the_users_sources(member, admin_user, admin_client, changes, action):
+    group = get_group(create_in_group(INBOX))
+    change_group(group_id=group.pk, user=member, changes=changes)
+    other, button = create_in_group(OUTBOX), f"input[name=action][value={action}]"
+    assert select(admin_client.get(group.get_absolute_url()), button)
+
+    assert change_group(group_id=group.pk, user=admin_user, changes=changes)
+
+    assert get_restriction(other)
+    assert not select(admin_client.get(group.get_absolute_url()), button)
+    assert not change_group(group_id=group.pk, user=admin_user, changes=changes)
+
+
+def test_mute_does_not_hide_sources_that_join_later_from_the_overview(member):
+    change_group(group_id=get_group(create_in_group(INBOX)).pk, user=member, changes=MUTE)
+    assert not get_top_groups(None, now=timezone.now())
+
+    create_in_group(OUTBOX)
+    assert [row.is_muted for row in get_top_groups(None, now=timezone.now())] == [False]
+
+
+@pytest.mark.parametrize(("changes", "label", "action"), [(HOLD, "Held", "release"), (FIXED, "Fixed", "reopen")])
+def test_state_is_shown_for_its_sources_and_their_team_can_end_it(member, client, changes, label, action):
+    group = get_group(create_in_group(INBOX))
+    change_group(group_id=group.pk, user=member, changes=changes)
+    create_in_group(OUTBOX)
+    client.force_login(member)
+
+    for source in ("inbox", "outbox"):
+        row = get_text(client.get(get_url("group_list"), {"source": source}), "[data-row] .group-meta")
+        assert (label in row) is (source == "inbox")
+    assert select(client.get(group.get_absolute_url()), f"input[name=action][value={action}]")
+    ending = RELEASE if action == "release" else {"state": "ongoing", "fixed_in_generation": None}
+    assert change_group(group_id=group.pk, user=member, changes=ending).after["state"] == "ongoing"
+
+
+@pytest.mark.django_db(transaction=True)
+def test_imported_file_cannot_reopen_a_letter_of_another_source(stranger, settings, tmp_path):
+    settings.DEADLETTERS = {"CONNECTORS": {"queue": {"BACKEND": "tests.support.connectors.MemoryConnector"}}}
+    task_id, file = str(uuid4()), tmp_path / "failed.jsonl"
+    task = {"id": task_id, "type": "shop.pack", "body": "[[], {}, {}]", "headers": {"task": "shop.pack", "id": task_id}}
+    letter = RemoteWorker("shop").fail(**task)
+    line = {**task, "destination": letter.destination, "error": "Forged", "failed_at": timezone.now().isoformat()}
+    for number in range(2):
+        file.write_text(json.dumps({**line, "id": f"copy {number}"}))
+        assert shell.run("import", "queue", "--file", file, "--as", join(stranger, ["queue"]).username).code == 0
+
+    assert DeadLetter.objects.get(pk=letter.pk).row_version == letter.row_version
+    assert DeadLetter.objects.filter(source_table="queue").exists()
+
+
 @pytest.mark.parametrize("by_merge", [False, True])
 def test_fix_replays_only_sources_that_its_user_may_recover(stranger, admin_user, by_merge):
     user = join(join(stranger, [INBOX], RECOVER), None, TRIAGE)
@@ -393,7 +462,7 @@ def test_fix_replays_only_sources_that_its_user_may_recover(stranger, admin_user
     if by_merge:
         resolved = get_group(create_in_group(INBOX, "b" * 16, status=RecoveryStatus.RECOVERED))
         change_group(group_id=resolved.pk, user=user, changes={"state": "resolved"})
-        merging.merge_groups(target_id=group.pk, source_ids=[resolved.pk], user=user)
+        merging.merge_groups(target_id=group.pk, merged_ids=[resolved.pk], user=user)
     other = create_in_group(OUTBOX, cause="terminal")
 
     assert (get_restriction(own), get_restriction(other)) == ("awaits_build", None)

@@ -133,7 +133,7 @@ def test_poll_returns_the_current_header(page, group):
 def test_merged_id_and_fingerprint_redirect_to_the_combined_group(page, operator, group):
     merged = create_group()
     fingerprint = merged.fingerprints.get().fingerprint
-    merge_groups(target_id=group.pk, source_ids=[merged.pk], user=operator)
+    merge_groups(target_id=group.pk, merged_ids=[merged.pk], user=operator)
 
     assert page.get(merged.get_absolute_url()).url == group.get_absolute_url()
     assert page.get(get_url("group_by_fingerprint", fingerprint)).url == group.get_absolute_url()
@@ -267,7 +267,7 @@ def test_group_with_unseen_letters_is_not_resolved(page, group):
 def test_action_on_a_merged_group_is_a_conflict(page, operator, group):
     merged = create_group(row_version=2)  # The version that the combined group will have.
     data = get_action_data(page.get(merged.get_absolute_url()), "hold")
-    merge_groups(target_id=group.pk, source_ids=[merged.pk], user=operator)
+    merge_groups(target_id=group.pk, merged_ids=[merged.pk], user=operator)
 
     assert page.post(get_url("group_triage", merged), data).status_code == 409
     assert not FailureGroup.objects.get().is_held

@@ -138,7 +138,7 @@ def test_groups_are_sorted_and_paged_by_the_letters_of_the_source(sort):
 
 def test_source_combines_with_other_terms_and_follows_a_merge(client, shared):
     other = FailureGroup.objects.exclude(pk=shared.pk).get()
-    merge_groups(target_id=other.pk, source_ids=[shared.pk], user=create_user("mo", is_superuser=True))
+    merge_groups(target_id=other.pk, merged_ids=[shared.pk], user=create_user("mo", is_superuser=True))
 
     (row,) = client.get(GROUPS, {**BILLING, "owner": "-"}).context["page"].rows
 
