@@ -4,7 +4,9 @@ Workers call them all the time, so the serializers here only describe them, and 
 """
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import wraps
 from http import HTTPStatus
@@ -15,6 +17,7 @@ from django.contrib.auth.models import AnonymousUser
 from django.core.exceptions import RequestDataTooBig, ValidationError
 from django.db import InterfaceError, OperationalError, transaction
 from django.http import HttpResponse, JsonResponse
+from django.utils import timezone
 from django.utils.translation import gettext as _
 from rest_framework import serializers
 from rest_framework.authentication import BaseAuthentication, get_authorization_header
@@ -46,6 +49,11 @@ MAX_STATUS_BYTES = 1024 * 1024
 """The limit for claims and heartbeats."""
 RECORD_OVERHEAD_BYTES = 16 * 1024 * 1024
 DEFAULT_CLAIM_SIZE = 100
+MAX_SMALL_BYTES = 99_999
+MAX_UPLOADS = 2
+"""The most small requests, and the most large ones, that a process reads from one source at once."""
+
+_upload_slots: dict[tuple[str, bool], threading.Semaphore] = {}
 
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build"], str),
@@ -75,11 +83,25 @@ class WorkerOperation(Operation):
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
         def wrapper(view: Endpoint, request: Request) -> HttpResponse:
-            body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
+            with _limit_uploads(request.auth.name, request.headers.get("Content-Length", "")):
+                body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
             return JsonResponse(method(view, request.auth.name, body))
 
         wrapper.operation = self  # type: ignore[attr-defined]
         return wrapper
+
+
+@contextmanager
+def _limit_uploads(source: str, content_length: str) -> Iterator[None]:
+    """Raise SourceBusy if this process is already reading enough requests of the source. Each one holds a thread."""
+    is_small = content_length.isdecimal() and len(content_length) <= len(str(MAX_SMALL_BYTES))
+    slots = _upload_slots.setdefault((source, is_small), threading.Semaphore(MAX_UPLOADS))
+    if not slots.acquire(timeout=0.1 if is_small else 0):  # Small ones are read at once, unless their sender stalls.
+        raise batches.SourceBusy
+    try:
+        yield
+    finally:
+        slots.release()
 
 
 class WorkerEndpoint(Endpoint):
@@ -92,7 +114,7 @@ class WorkerEndpoint(Endpoint):
 
     def handle_exception(self, exc: Exception) -> HttpResponse:
         if isinstance(exc, batches.SourceBusy):
-            message = _("Another request is storing failures of this source. Send the records again.")
+            message = _("Other requests of this source are in progress. Send this one again.")
             return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "busy", message, seconds=1)
         if isinstance(exc, OperationalError | InterfaceError):
             log.warning("worker_request_failed", error=type(exc.__cause__ or exc).__name__)
@@ -175,6 +197,7 @@ class Heartbeat(serializers.Serializer):
 
 class HeartbeatResult(serializers.Serializer):
     source = CharField()
+    time = serializers.DateTimeField(help_text="The dashboard's clock.")
 
 
 class Records(WorkerEndpoint):
@@ -220,7 +243,7 @@ class Heartbeats(WorkerEndpoint):
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
         with statement_timeout(conf().page_timeout_seconds):
             claims.record_contact(source, **status)
-        return {"source": source}
+        return {"source": source, "time": timezone.now().isoformat()}
 
 
 def _parse(

@@ -106,7 +106,8 @@ class API:
             if not is_reused:
                 connection.connect()
             connection.sock.settimeout(TIMEOUT_SECONDS + len(body) / MIN_BYTES_PER_SECOND)
-            connection.request("POST", path, body, headers)
+            with suppress(ConnectionError, ssl.SSLEOFError):  # A server may answer without reading the whole body.
+                connection.request("POST", path, body, headers)
             with connection.getresponse() as response:
                 return response, _read(response)
         except BaseException as error:

@@ -5,6 +5,7 @@ import time
 from base64 import b64decode
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
 from typing import Any
@@ -17,7 +18,7 @@ from deadletters.client import recoveries
 from deadletters.client.api import API, RequestFailed, read_seconds
 from deadletters.client.brokers import connect_for_recovery, describe_broker
 from deadletters.client.capture import Capture
-from deadletters.client.reporter import MIN_POLL_SECONDS, RETRY_SECONDS, DashboardError, Status
+from deadletters.client.reporter import MIN_POLL_SECONDS, RETRY_SECONDS, DashboardBusy, DashboardError, Status
 from deadletters.client.spool import Record, describe
 from deadletters.common import typed_json
 from deadletters.common.exceptions import NotReady, PublishUnconfirmed, QueuesError
@@ -34,6 +35,7 @@ ATTEMPTS = 3
 """How often a single record is sent before a server error or a lost connection counts as its refusal."""
 LARGE_BODY_LENGTH = 100_000
 CLAIM_SIZE = 100
+CLOCK_TOLERANCE = timedelta(seconds=1)
 
 
 class RemoteDashboard:
@@ -42,6 +44,7 @@ class RemoteDashboard:
     def __init__(self, api: API, capture: Capture, app: Celery) -> None:
         self.api, self.capture, self.spool, self.app = api, capture, capture.spool, app
         self.claim_id = uuid4()
+        self.clock_offset = timedelta(0)
         self.publisher: Publisher | None = None
         self.poll_seconds = MIN_POLL_SECONDS
         self.unavailable_count = self.failed_count = 0
@@ -50,20 +53,44 @@ class RemoteDashboard:
 
     def send_heartbeat(self, status: Status) -> None:
         problems = [self.last_refusal if status["refused"] else "", self.broker_problem]
-        self.api.post("heartbeats", {**status, "warnings": [*status["warnings"], *filter(None, problems)]}, "source")
+        status = {**status, "warnings": [*status["warnings"], *filter(None, problems)]}
+        sent_at = datetime.now(UTC)
+        response = self.api.post("heartbeats", status, "source")
+        with suppress(KeyError, TypeError, ValueError):
+            offset = datetime.fromisoformat(response["time"]) - sent_at
+            # The request's duration is the uncertainty. Small corrections would only reorder this worker's records.
+            if abs(offset - self.clock_offset) > datetime.now(UTC) - sent_at + CLOCK_TOLERANCE:
+                self.clock_offset = offset
 
     def send_records(self, status: Status, seconds: float) -> bool:
         deadline = time.monotonic() + seconds
         try:
             for batch in self.spool.read_batches():
+                self._send_patiently([self._correct_time(record) for record in batch], status, deadline)
                 if time.monotonic() > deadline:
                     return False
-                self._send_batch(batch, status)
         except OSError as error:
             # The records in memory have been sent, so recoveries can go on.
             if self.spool.has_records() and not self.spool.count_unwritten():
                 raise DashboardError(f"The spool cannot be used ({error}). Check the option spool_dir.") from error
         return True
+
+    def _correct_time(self, record: Record) -> Record:
+        """Use the dashboard's clock, because it compares the times of failures and successes on different hosts."""
+        for name in record.keys() & {"failed_at", "succeeded_at"} if self.clock_offset else ():
+            with suppress(TypeError, ValueError, OverflowError):
+                record[name] = (datetime.fromisoformat(record[name]) + self.clock_offset).isoformat()
+        return record
+
+    def _send_patiently(self, batch: list[Record], status: Status, deadline: float) -> None:
+        """Wait while the dashboard is busy, instead of reading the spool again."""
+        while True:
+            try:
+                return self._send_batch(batch, status)
+            except DashboardBusy as error:
+                if time.monotonic() + error.retry_seconds > deadline:
+                    raise
+                time.sleep(error.retry_seconds)
 
     def _send_batch(self, batch: list[Record], status: Status, attempts: int = ATTEMPTS) -> None:
         """Remove each record that the dashboard confirms, and set aside each that it refuses."""
@@ -100,9 +127,9 @@ class RemoteDashboard:
                 self.poll_seconds = MIN_POLL_SECONDS
 
     def _set_aside(self, record: Record, reason: str) -> None:
-        self.last_refusal = excerpt(f"The {describe(record)} was refused: {reason}", 500)
+        self.last_refusal = excerpt(f"The dashboard refused a record ({describe(record)}): {reason.rstrip('.')}.", 500)
         if self.spool.set_aside(record):
-            log.error("%s Its record %s is kept in %s.", self.last_refusal, record["record_id"], self.spool.directory)
+            log.error("%s It is kept in %s as %s.", self.last_refusal, self.spool.directory, record["record_id"])
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
         is_amqp = describe_broker(self.app).startswith("amqp")

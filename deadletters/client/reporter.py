@@ -70,6 +70,7 @@ class Reporter(threading.Thread):
         super().__init__(name="deadletters-reporter", daemon=True)
         self.capture, self.spool, self.dashboard = capture, capture.spool, dashboard
         self.app, self.hostname, self.get_queues = app, hostname, get_queues
+        self.brokers = list(dict.fromkeys([*get_broker_addresses(app), *capture.options.broker_aliases]))
         self.worker_id = str(uuid4())
         self.stopping = threading.Event()
         self.problems: dict[str, None] = {}
@@ -92,8 +93,8 @@ class Reporter(threading.Thread):
         spool.sync()
         spool.measure(force=True)
         if count := spool.waiting_count + spool.refused_count:
-            message = "%d records were not sent. %d of them are lost, and the others remain in %s for the next worker."
-            log.error(message, count, spool.count_unwritten(), spool.directory)
+            message = "Records that were not sent: %d in %s for the next worker, and %d lost with this worker's memory."
+            log.error(message, count - spool.count_unwritten(), spool.directory, spool.count_unwritten())
 
     def run(self) -> None:
         for warning in self.capture.find_warnings():  # The Sources page may be unreachable.
@@ -137,8 +138,8 @@ class Reporter(threading.Thread):
             self.offers_everything = False
             self.capture.wakeup.set()
             return False
-        counts = {"spooled": 0, "refused": self.spool.refused_count, "dropped": self.spool.count_dropped()}
-        if not counts.items() <= self.status.items():
+        reported = (self.status["spooled"], self.status["refused"], self.status["dropped"])
+        if reported != (0, self.spool.refused_count, self.spool.count_dropped()):  # The Sources page is out of date.
             self.next_heartbeat = min(self.next_heartbeat, now + 1)
         if is_last_pass:
             self.send_heartbeat(is_stopped=True)
@@ -155,7 +156,7 @@ class Reporter(threading.Thread):
             "name": self.hostname,
             "build": self.capture.build,
             "destinations": list(list_own_destinations(self.get_queues(), is_amqp=is_amqp)),
-            "brokers": list(dict.fromkeys([*get_broker_addresses(self.app), *self.capture.options.broker_aliases])),
+            "brokers": self.brokers,
             "spooled": self.spool.waiting_count,
             "refused": self.spool.refused_count,
             "dropped": self.spool.count_dropped(),

@@ -1,5 +1,6 @@
 """A local directory that holds a worker's records until the dashboard has stored them."""
 
+import heapq
 import json
 import logging
 import math
@@ -26,6 +27,7 @@ Record = dict[str, Any]
 BATCH_SIZE = 500
 BATCH_BYTES = 1_000_000
 """Below the default limit of nginx. A larger record is a batch of its own."""
+PAGE_SIZE = 20_000
 MAX_UNWRITTEN_BYTES = 64 * 2**20
 RESERVE = 1.1
 """The share of the limit that records other than failures may fill. They are small, and end recoveries."""
@@ -73,8 +75,8 @@ class Spool:
         """
         name, content = f"{time.time_ns()}-{uuid4().hex}", json.dumps(record).encode()
         limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
-        if self._size + len(content) > limit:
-            self.measure()
+        if self._size + len(content) > limit and self.waiting_count + self.refused_count <= BATCH_SIZE:
+            self.measure()  # Another worker may have made room. A large spool is left to the reporter's thread.
         if self._size + len(content) > limit:
             self._drop(record, f"the spool has reached max_spool_bytes ({self.max_bytes:,})")
             return
@@ -99,6 +101,7 @@ class Spool:
             self._unwritten[name] = content
             self._note_write_error(error)
         self._size += len(content)
+        self.waiting_count += 1
 
     def check_directory(self) -> None:
         """Create the directory, and set `write_error` if it cannot be written."""
@@ -118,7 +121,7 @@ class Spool:
         self.write_error = text
 
     def _drop(self, record: Record, reason: str) -> None:
-        log.error("The %s is lost, because %s.", describe(record), reason)
+        log.error("A record (%s) is lost, because %s.", describe(record), reason)
         try:
             self.prepare_directory()
             with (self.directory / _DROPPED).open("ab") as file:
@@ -160,6 +163,7 @@ class Spool:
         while self._unsynced:
             with suppress(OSError), (self.directory / (self._unsynced.pop() + _WAITING)).open("rb") as file:
                 os.fsync(file.fileno())
+            time.sleep(0)
 
     def has_records(self) -> bool:
         """Return True if any records are waiting."""
@@ -188,10 +192,7 @@ class Spool:
 
     def _read_files(self) -> Iterator[tuple[str, bytes]]:
         cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
-        files = sorted(self._scan(_WAITING, _INCOMPLETE))
-        # Another worker on this host may have sent some of them.
-        self._unsynced.difference_update(self._unsynced.copy() - {name for name, _ in files})
-        for name, suffix in files:
+        for name, suffix in self._list_in_order():
             if suffix == _WAITING or name < cutoff:
                 try:
                     content = (self.directory / (name + suffix)).read_bytes()
@@ -203,11 +204,22 @@ class Spool:
                     continue
                 yield name, content
 
+    def _list_in_order(self) -> Iterator[tuple[str, str]]:
+        """Yield the files that may be waiting. A long backlog is listed in pages, which bounds the memory."""
+        files = heapq.nsmallest(PAGE_SIZE, self._scan(_WAITING, _INCOMPLETE))
+        if len(files) < PAGE_SIZE:  # Another worker on this host may have sent some.
+            self._unsynced.difference_update(self._unsynced.copy() - {name for name, _ in files})
+        while len(files) == PAGE_SIZE:
+            yield from files
+            files = heapq.nsmallest(PAGE_SIZE, filter(files[-1].__lt__, self._scan(_WAITING, _INCOMPLETE)))
+        yield from files
+
     def remove(self, records: Iterable[Record]) -> None:
         """Delete records that the dashboard has stored."""
         for name in (record["record_id"] for record in records):
             self._unsynced.discard(name)
             self._refusals.pop(name, None)
+            self.waiting_count = max(self.waiting_count - 1, 0)
             if content := self._unwritten.pop(name, None):
                 self._size -= len(content)
                 continue
@@ -255,7 +267,9 @@ class Spool:
     def _scan(self, *suffixes: str) -> Iterator[tuple[str, str]]:
         """Yield the name and the suffix of each record that has one of the suffixes."""
         with suppress(OSError), os.scandir(self.directory) as entries:
-            for entry in entries:
+            for number, entry in enumerate(entries, 1):
+                if number % 1_000 == 0:
+                    time.sleep(0.001)  # In the gevent and eventlet pools, tasks run only while this thread waits.
                 if (match := _FILENAME.fullmatch(entry.name)) and match["suffix"] in suffixes:
                     yield match["name"], match["suffix"]
 

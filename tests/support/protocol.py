@@ -66,4 +66,4 @@ class RemoteWorker:
         return [{**recovery, "claim_id": body["claim_id"]} for recovery in response.json()["recoveries"]]
 
     def beat(self, **fields: Any) -> None:
-        assert self.post("heartbeats", {"worker_id": self.id, **fields}).json() == {"source": self.source}
+        assert self.post("heartbeats", {"worker_id": self.id, **fields}).json()["source"] == self.source

@@ -21,7 +21,7 @@ from queues.core.payloads import exceeds_depth, fold_nested, parse_members
 from queues.core.redaction import mask_tokens
 
 MAX_RECORDS = 500
-MAX_TOKENS = 1_000_000
+MAX_JSON_PARTS = 1_000_000
 """The most strings and brackets in a request. They decide how much time and memory parsing takes."""
 TIMEOUT_SECONDS = 30
 
@@ -29,7 +29,7 @@ _MAX_RECORD_DEPTH = 3 * MAX_DEPTH + 5  # A level of a typed value can take three
 
 
 class SourceBusy(Exception):
-    """Another request is storing failures of the source. Waiting for it would hold a thread that others need."""
+    """Other requests of the source are in progress. Waiting for them would hold a thread that others need."""
 
 
 def check_busy(source: str, body: bytes) -> None:
@@ -45,7 +45,7 @@ def split_records(body: bytes) -> list[str]:
         ValueError: The body is not an object with an array of records.
         OverflowError: The request has too many records or values.
     """
-    outline, parts = fold_nested(body.decode(errors="surrogateescape"), depth=2, max_tokens=MAX_TOKENS)
+    outline, parts = fold_nested(body.decode(errors="surrogateescape"), depth=2, max_tokens=MAX_JSON_PARTS)
     envelope = json.loads(outline)
     if not isinstance(envelope, dict) or not isinstance(envelope.get("records"), list):
         raise ValueError('"records" must be an array')  # noqa: TRY004 - the data is invalid

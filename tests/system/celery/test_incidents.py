@@ -163,7 +163,7 @@ def test_shutdown_logs_how_many_records_it_leaves_behind(deploy):
             project.wait_for("task_failure", project.send("fail"))
         project.deployment.stop_worker()
 
-    assert "2 records were not sent" in project.deployment.read_log("worker")
+    assert "Records that were not sent: 2 in" in project.deployment.read_log("worker")
 
 
 def test_failures_and_receipts_arrive_without_a_spool_from_processes_that_run_one_task(deploy):

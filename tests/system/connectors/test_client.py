@@ -1,13 +1,13 @@
 """The HTTP client and a real dashboard, with a proxy that misbehaves. `tests/system/celery` runs real workers."""
 
 import json
-import os
 import ssl
 import subprocess
 import sys
 import threading
 from base64 import b64encode
 from contextlib import closing, suppress
+from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from uuid import uuid4
@@ -46,13 +46,13 @@ apps, failed = [], threading.Semaphore(0)
 signals.task_failure.connect(lambda **_: failed.release(), weak=False)
 with ExitStack() as stack:
     for name in ("billing", "shipping"):
-        apps.append(app := Celery(name, broker=os.environ["BROKER"], fixups=[]))
-        app.conf.task_default_queue = f"{name}-{os.getpid()}"
-        app.task(fail, name=f"{name}.fail", shared=False)
+        apps.append(app := Celery(name, broker="memory://", fixups=[]))
+        app.conf.task_default_queue = name
+        app.task(fail, name="fail")
         connect(current_app, url=os.environ["URL"], token=os.environ[name])
         stack.enter_context(start_worker(app, perform_ping_check=False, shutdown_timeout=60))
     for app in apps:
-        app.send_task(f"{app.main}.fail")
+        app.send_task("fail")
         failed.acquire()
 """
 
@@ -64,7 +64,7 @@ class Proxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.upstream, self.url = upstream, f"http://127.0.0.1:{self.server_port}"
         self.before = self.after = lambda path, body: None
-        self.paths, self.closes_idle_connections = [], False
+        self.paths, self.closes_idle_connections, self.max_body_bytes = [], False, 2**30
 
     def create_certificate(self, directory):
         """Prepare TLS for localhost, and return the file of the authority."""
@@ -89,6 +89,9 @@ class Handler(BaseHTTPRequestHandler):
             Handler(tunnel, self.client_address, self.server)
 
     def do_POST(self):
+        if int(self.headers["Content-Length"]) > self.server.max_body_bytes:
+            self.send_error(413)  # Like nginx, without reading the body.
+            return
         body, name = self.rfile.read(int(self.headers["Content-Length"])), self.path.split("/")[-2]
         self.server.paths.append(name)
         if not (answer := self.server.before(name, body)):
@@ -328,13 +331,35 @@ def test_a_task_of_several_megabytes_is_reported_and_recovered(start, lea):
     assert [message.payload[0] for message in service.consume()] == [["é" * 2_000_000]]
 
 
+def test_an_answer_that_comes_before_the_end_of_the_request_is_read(start, proxy, caplog):
+    service, proxy.max_body_bytes = start(), 10_000
+    service.fail("x" * 20_000_000)
+
+    service.step()
+
+    (line,) = list_log_lines(caplog)
+    assert "status 413" in line
+
+
 def test_a_busy_dashboard_is_not_an_error(start, proxy, caplog):
     service = start()
     service.fail()
-    proxy.before = lambda path, body: (429, b"") if path == "records" else None
+    answers = {"records": (429, b""), "claims": (429, b"")}
+    proxy.before = lambda path, body: answers.pop(path, None)
 
     assert isinstance(service.step(), DashboardBusy)
-    assert (list_log_lines(caplog), service.capture.spool.has_records()) == ([], True)
+    assert (list_log_lines(caplog), DeadLetter.objects.count()) == ([], 1)
+
+
+def test_times_are_corrected_by_the_dashboards_clock(start, proxy):
+    service, earlier = start(), datetime.now(UTC) - timedelta(hours=2)
+    heartbeat = (200, json.dumps({"source": "billing", "time": earlier.isoformat()}).encode())
+    proxy.after = lambda path, body: heartbeat if path == "heartbeats" else None
+    service.fail()
+
+    service.step()
+
+    assert abs(DeadLetter.objects.get().dead_lettered_at - earlier) < timedelta(hours=1)
 
 
 def test_losses_during_an_outage_are_reported_by_the_next_worker(start):
@@ -420,16 +445,15 @@ def test_stopping_sends_the_last_records_the_refused_ones_and_a_last_heartbeat(s
     assert (list_identities(), SourceWorker.objects.get().is_stopped) == (sorted([refused, last]), True)
 
 
-def test_workers_of_two_apps_in_one_process_report_to_their_own_sources(live_server, tmp_path, settings):
-    environment = {"URL": live_server.url, "BROKER": settings.CELERY_BROKER_URL, "TMPDIR": str(tmp_path)}
+@pytest.mark.slow
+def test_workers_of_two_apps_in_one_process_report_to_their_own_sources(live_server, tmp_path):
+    environment = {"URL": live_server.url, "TMPDIR": str(tmp_path)}
     environment |= {name: issue_token(RemoteSource.objects.create(name=name)) for name in ("billing", "shipping")}
 
-    subprocess.run(
-        [sys.executable, "-c", TWO_APPS], env=os.environ | environment, cwd=ROOT, check=True, timeout=TIMEOUT
-    )
+    subprocess.run([sys.executable, "-c", TWO_APPS], env=environment, cwd=ROOT, check=True, timeout=TIMEOUT)
 
-    letters = DeadLetter.objects.values_list("source_table", "message_type")
-    assert sorted(letters) == [("billing", "billing.fail"), ("shipping", "shipping.fail")]
+    letters = DeadLetter.objects.values_list("source_table", "destination")
+    assert sorted(letters) == [("billing", "billing"), ("shipping", "shipping")]
 
 
 def test_connect_rejects_wrong_arguments_at_once():

@@ -64,6 +64,16 @@ def test_batches_are_bounded_and_a_large_record_travels_alone(tmp_path):
     assert [len(batch) for batch in spool.read_batches()] == [BATCH_SIZE, 1, 1, 2, 1]
 
 
+@pytest.mark.parametrize("count", [5, 6])
+def test_a_backlog_of_several_pages_is_read_in_order(tmp_path, monkeypatch, count):
+    monkeypatch.setattr("deadletters.client.spool.PAGE_SIZE", 3)
+    spool = Spool(tmp_path, 2**30)
+    for number in range(count):
+        spool.add(build_failure(number))
+
+    assert list_ids(spool) == list(map(str, range(count)))
+
+
 def test_a_refused_record_is_kept_and_does_not_wait_until_it_is_offered_again(directory):
     spool = Spool(directory, 2**30)
     spool.add(build_failure(0))

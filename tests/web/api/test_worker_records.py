@@ -2,12 +2,16 @@
 
 import json
 from base64 import b64encode
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from select import select
 from uuid import uuid4
 
 import pytest
 from django.core.exceptions import ValidationError
 from django.db import OperationalError
 
+from deadletters.api.workers import MAX_UPLOADS
 from deadletters.connectors import heartbeats
 from deadletters.connectors.base import Batch
 from deadletters.connectors.importer import store_batch
@@ -19,6 +23,7 @@ from queues.models import OutboxMessage
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
 from tests.support.locking import open_connection
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
+from tests.support.workers import TIMEOUT
 
 pytestmark = pytest.mark.django_db
 
@@ -156,7 +161,7 @@ def test_size_of_a_request_is_bounded_by_its_own_limits(worker, settings, monkey
 
     assert worker.post("records", {"records": [{}] * 501}).status_code == 413
     assert worker.post("heartbeats", {"worker_id": worker.id, "name": "x" * 2**20}).status_code == 413
-    monkeypatch.setattr(batches, "MAX_TOKENS", 10)
+    monkeypatch.setattr(batches, "MAX_JSON_PARTS", 10)
     assert worker.post("records", {"records": [large]}).status_code == 413
 
 
@@ -283,3 +288,24 @@ def test_oldest_workers_are_forgotten_unless_they_have_lost_records(worker, monk
         RemoteWorker().beat(name=str(number), dropped=int(number == 0), is_stopped=True)
 
     assert set(SourceWorker.objects.values_list("name", flat=True)) == {"other", "0", "3", "4"}
+
+
+def test_slow_uploads_of_one_source_hold_few_threads_and_delay_no_other_request(live_server):
+    noisy, quiet = RemoteWorker("noisy"), RemoteWorker("quiet")
+    large = failure(body="x" * 200_000)
+    with ExitStack() as stack:
+        uploads = [stack.enter_context(closing(HTTPConnection(live_server.url[7:]))) for _ in range(MAX_UPLOADS + 1)]
+        body = json.dumps({"records": [], "padding": "x" * 200_000}).encode()
+        for upload in uploads:
+            headers = {"Authorization": f"Bearer {noisy.token}", "Content-Type": "application/json"}
+            upload.request("POST", "/api/v1/worker/records/", body[:1], {**headers, "Content-Length": len(body)})
+
+        (answered,), _, _ = select([upload.sock for upload in uploads], [], [], TIMEOUT)
+        assert (noisy.send(failure()), quiet.send(large)) == (["stored"], ["stored"])
+
+        for upload in uploads:
+            expected = 429 if upload.sock is answered else 200
+            upload.send(body[1:])
+            with upload.getresponse() as response:
+                assert response.status == expected
+    assert noisy.send(large) == ["stored"]
