@@ -3,7 +3,7 @@
 import logging
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 from uuid import uuid4
@@ -56,26 +56,30 @@ class Dashboard(Protocol):
         """Publish the recoveries that are waiting for a worker. Return the seconds until there may be more."""
 
 
+class Worker(Protocol):
+    """The Celery worker that is reported on."""
+
+    app: Celery
+    hostname: str
+
+    def get_queues(self) -> Sequence[Queue]: ...
+
+    def has_lost_broker(self) -> bool: ...
+
+
 class Reporter(threading.Thread):
     """Sends a worker's heartbeats and records, from when the worker is ready until it has shut down."""
 
-    def __init__(
-        self,
-        capture: Capture,
-        dashboard: Dashboard,
-        app: Celery,
-        hostname: str,
-        get_queues: Callable[[], Sequence[Queue]],
-    ) -> None:
+    def __init__(self, capture: Capture, dashboard: Dashboard, worker: Worker) -> None:
         super().__init__(name="deadletters-reporter", daemon=True)
-        self.capture, self.spool, self.dashboard = capture, capture.spool, dashboard
-        self.app, self.hostname, self.get_queues = app, hostname, get_queues
-        self.brokers = list(dict.fromkeys([*get_broker_addresses(app), *capture.options.broker_aliases]))
+        self.capture, self.spool, self.dashboard, self.worker = capture, capture.spool, dashboard, worker
+        self.brokers = list(dict.fromkeys([*get_broker_addresses(worker.app), *capture.options.broker_aliases]))
         self.worker_id = str(uuid4())
         self.stopping = threading.Event()
         self.problems: dict[str, None] = {}
         """The errors since everything last worked, in order. Each is logged once."""
         self.status: Status = {}
+        self.has_lost_broker = False
         self.next_heartbeat = self.next_recovery = 0.0
         self.offers_everything = True
         """Whether all refused records are due, as they are when the worker starts and when it stops."""
@@ -125,6 +129,8 @@ class Reporter(threading.Thread):
     def communicate(self, *, is_last_pass: bool) -> bool:
         """Send whatever is due. Return True once the dashboard knows that the worker has stopped."""
         now = time.monotonic()
+        if self.worker.has_lost_broker() != self.has_lost_broker:
+            self.has_lost_broker, self.next_heartbeat = not self.has_lost_broker, 0
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
         if self.spool.has_records():
@@ -144,18 +150,20 @@ class Reporter(threading.Thread):
         if is_last_pass:
             self.send_heartbeat(is_stopped=True)
         elif time.monotonic() >= self.next_recovery:
-            self.next_recovery = self.dashboard.recover(self.status, self.get_queues()) + time.monotonic()
+            self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
         return is_last_pass
 
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         self.spool.measure(force=is_stopped)
         errors = [self.spool.write_error, *list(self.problems)[-1:]]
-        is_amqp = describe_broker(self.app).startswith("amqp")
+        if self.has_lost_broker:
+            errors.append("The worker has lost its connection to the broker, so it can run no tasks.")
+        is_amqp = describe_broker(self.worker.app).startswith("amqp")
         self.status = {
             "worker_id": self.worker_id,
-            "name": self.hostname,
+            "name": self.worker.hostname,
             "build": self.capture.build,
-            "destinations": list(list_own_destinations(self.get_queues(), is_amqp=is_amqp)),
+            "destinations": list(list_own_destinations(self.worker.get_queues(), is_amqp=is_amqp)),
             "brokers": self.brokers,
             "spooled": self.spool.waiting_count,
             "refused": self.spool.refused_count,

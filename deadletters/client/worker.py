@@ -14,7 +14,7 @@ from functools import cache, partial
 from typing import Any, ClassVar
 
 from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
-from celery import Celery, Task, states
+from celery import Celery, Task, bootsteps, states
 from celery.concurrency import get_implementation, thread
 from celery.concurrency.base import BasePool
 from celery.exceptions import NotRegistered, Reject, Terminated, TimeLimitExceeded, WorkerLostError
@@ -304,7 +304,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     def on_ready(self) -> None:
         if self.reporter is None:  # Celery also calls this after reconnecting.
             self.capture.spool.check_directory()
-            self.reporter = Reporter(self.capture, self.dashboard, self.app, self.hostname, self.get_queues)
+            self.reporter = Reporter(self.capture, self.dashboard, self)
             self.reporter.start()
         super().on_ready()
 
@@ -339,6 +339,9 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         if consumer := self.task_consumer:
             self.queues = consumer.queues
         return self.queues or list(self.app.amqp.queues.consume_from.values())
+
+    def has_lost_broker(self) -> bool:
+        return self.connection is None and self.blueprint.state == bootsteps.RUN
 
     def cancel_task_queue(self, queue: str) -> None:
         self.earlier_queues = self.get_all_queues()

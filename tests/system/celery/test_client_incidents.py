@@ -1,10 +1,12 @@
 """Workers that report over HTTP, while the dashboard is out of reach or shared with other services."""
 
+import os
 import socket
 
 import pytest
 
-from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models import DeadLetter, RecoveryStatus, SourceWorker
+from tests.support.workers import eventually
 from tests.system.celery.setups import Setup
 from tests.system.celery.test_incidents import Project
 
@@ -75,3 +77,21 @@ def test_task_keeps_its_queue_if_the_worker_stops_consuming_it(deploy, setup, ha
 
     letter = project.wait_for_letter(task_id)
     assert (letter.destination, letter.origin.get("warnings")) == (queue, None)
+
+
+def test_worker_reports_that_it_has_lost_its_broker(deploy, settings, tmp_path_factory):
+    link, valkey = tmp_path_factory.mktemp("s") / "v", settings.CELERY_BROKER_URL.removeprefix("redis+socket://")
+    link.symlink_to(valkey)
+    options = {"client_name": link.parent.name + str(os.getpid())}
+    changes = {"CELERY_BROKER_URL": f"redis+socket://{link}", "CELERY_BROKER_TRANSPORT_OPTIONS": options}
+    project = Project(deploy, Setup("prefork", reporting="http"), **changes)
+    warned = SourceWorker.objects.filter(warnings__icontains="lost its connection")
+    eventually(SourceWorker.objects.exists, "the worker reports")
+    assert not warned.exists()
+
+    link.unlink()
+    project.deployment.disconnect_clients(options["client_name"])
+    eventually(warned.exists, "the worker warns")
+
+    link.symlink_to(valkey)
+    eventually(lambda: not warned.exists(), "the warning ends")

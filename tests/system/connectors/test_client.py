@@ -118,7 +118,14 @@ class Service:
     def __init__(self, directory, url, token, queue, app=current_app, ca_file=None, **options):
         self.queue, self.capture = queue, Capture(directory, "1.0", Options(**options))
         self.dashboard = RemoteDashboard(API(url, token, ca_file), self.capture, app)
-        self.reporter = Reporter(self.capture, self.dashboard, app, "celery@test", lambda: [queue])
+        self.app, self.hostname = app, "celery@test"
+        self.reporter = Reporter(self.capture, self.dashboard, self)
+
+    def get_queues(self):
+        return [self.queue]
+
+    def has_lost_broker(self):
+        return False
 
     def fail(self, argument="x"):
         task_id = current_app.send_task("charge", [argument], queue=self.queue.name).id
