@@ -35,6 +35,8 @@ ATTEMPTS = 3
 """How often a single record is sent before a server error or a lost connection counts as its refusal."""
 LARGE_BODY_LENGTH = 100_000
 CLAIM_SIZE = 100
+POLL_GROWTH = 1.3
+"""After a recovery, claims slow down gradually, because a run sends its next batch within moments."""
 CLOCK_TOLERANCE = timedelta(seconds=1)
 
 
@@ -157,7 +159,7 @@ class RemoteDashboard:
         if claim["recoveries"]:
             self.poll_seconds = MIN_POLL_SECONDS
             return RETRY_SECONDS if self.broker_problem else 0
-        self.poll_seconds = min(2 * self.poll_seconds, read_seconds(claim.get("poll_seconds"), default=2))
+        self.poll_seconds = min(POLL_GROWTH * self.poll_seconds, read_seconds(claim.get("poll_seconds"), default=2))
         return self.poll_seconds
 
     def _publish(

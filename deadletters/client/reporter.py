@@ -107,7 +107,6 @@ class Reporter(threading.Thread):
         while True:
             if self.stopping.is_set() and not is_last_pass:
                 is_last_pass = self.offers_everything = True
-            self.capture.wakeup.clear()
             try:
                 if self.communicate(is_last_pass=is_last_pass):
                     return
@@ -128,7 +127,8 @@ class Reporter(threading.Thread):
 
     def communicate(self, *, is_last_pass: bool) -> bool:
         """Send whatever is due. Return True once the dashboard knows that the worker has stopped."""
-        now = time.monotonic()
+        now, has_outcomes = time.monotonic(), self.capture.wakeup.is_set()
+        self.capture.wakeup.clear()
         if self.worker.has_lost_broker() != self.has_lost_broker:
             self.has_lost_broker, self.next_heartbeat = not self.has_lost_broker, 0
         if now >= self.next_heartbeat or self.problems:
@@ -138,7 +138,7 @@ class Reporter(threading.Thread):
                 # The acknowledgements of new recoveries would have to wait behind the rest.
                 self.capture.wakeup.set()
                 return False
-            self.next_recovery = min(self.next_recovery, now + POLL_SECONDS)
+            self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
         self.spool.offer_refused(everything=self.offers_everything)  # Only now, so that they hold up no others.
         if self.offers_everything:
             self.offers_everything = False
