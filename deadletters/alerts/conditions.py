@@ -42,6 +42,7 @@ from deadletters.models import (
     RecoveryStatus,
     RemoteSource,
     RunState,
+    SourceToken,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.reasons import StopReason
@@ -169,6 +170,9 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     errors = {state.name: state.last_error if state.is_failing else "" for state in states.filter(is_silent)}
     added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
     summaries = summarize_workers()
+    locked_out = set(
+        SourceToken.objects.refused().filter(expires_at__lt=now - silence).values_list("source", flat=True)
+    )
     for name, connector in load_all_connectors().items():
         if rule.source not in ("", name):
             continue
@@ -181,6 +185,11 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             yield Finding(key=name, summary=f"No worker of {name} has reported for {rule.minutes:,} min", path=path)
         elif workers and not workers.last_seen_at and is_overdue:
             yield Finding(key=name, summary=f"No worker of {name} has connected", path=path)
+        elif name in locked_out:
+            yield Finding(key=name, summary=f"A worker of {name} is using a token that has ended", path=path)
+        elif workers and workers.abandoned_at and workers.abandoned_at < now - silence:
+            summary = f"A worker of {name} has gone with {workers.abandoned:,} records in its spool"
+            yield Finding(key=f"{name}:abandoned", summary=summary, path=path)
         if workers and workers.dropped:
             summary = f"Workers of {name} have lost {workers.dropped:,} records"
             yield Finding(key=f"{name}:dropped:{workers.last_dropper_id}", summary=summary, path=path)

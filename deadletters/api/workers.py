@@ -56,7 +56,7 @@ MAX_UPLOADS = 2
 _upload_slots: dict[tuple[str, bool], threading.Semaphore] = {}
 
 _STATUS_FIELDS: Mapping[str, type] = {
-    **dict.fromkeys(["name", "build"], str),
+    **dict.fromkeys(["name", "build", "spool_id"], str),
     **dict.fromkeys(["destinations", "brokers", "warnings"], list),
     **dict.fromkeys(["spooled", "refused", "dropped"], int),
     "is_stopped": bool,
@@ -188,6 +188,7 @@ class Heartbeat(serializers.Serializer):
     build = CharField(required=False, allow_blank=True)
     destinations = ListField(child=CharField(), required=False)
     brokers = ListField(child=CharField(), required=False)
+    spool_id = CharField(required=False, allow_blank=True)
     spooled = IntegerField(required=False)
     refused = IntegerField(required=False)
     dropped = IntegerField(required=False)

@@ -168,7 +168,8 @@ class Capture:
         if self.spool.is_temporary():
             yield (
                 f"The spool {self.spool.directory} is temporary. Failures that wait there during an outage are lost "
-                "if the host restarts or its container is replaced. Set the spool_dir option to a volume."
+                "if the host restarts or its container is replaced. Set DEADLETTERS_SPOOL_DIR (for a connector, the "
+                "spool_dir option) to a directory that outlives the worker."
             )
         if names := ", ".join(sorted(self.tasks_with_own_strategy)):
             yield f"These tasks have their own Strategy, so their failures may not be captured: {names}."

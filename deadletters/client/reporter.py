@@ -22,6 +22,8 @@ MIN_POLL_SECONDS = 0.05
 """Lets the outcomes of recoveries gather into a batch."""
 HEARTBEAT_SECONDS = 20
 RETRY_SECONDS = 5
+MAX_BUSY_SECONDS = 60
+"""Being asked to slow down is a problem only if it lasts this long."""
 
 Status = dict[str, Any]
 """The content of a heartbeat, as `docs/reference/protocol.md` describes it."""
@@ -78,6 +80,7 @@ class Reporter(threading.Thread):
         self.stopping = threading.Event()
         self.problems: dict[str, None] = {}
         """The errors since everything last worked, in order. Each is logged once."""
+        self.last_success = time.monotonic()
         self.status: Status = {}
         self.has_lost_broker = False
         self.next_heartbeat = self.next_recovery = 0.0
@@ -119,6 +122,7 @@ class Reporter(threading.Thread):
                 else:
                     return
             else:
+                self.last_success = time.monotonic()
                 if self.problems:
                     log.warning("Reporting to the dashboard works again.")
                     self.problems, self.next_heartbeat = {}, 0
@@ -165,6 +169,7 @@ class Reporter(threading.Thread):
             "build": self.capture.build,
             "destinations": list(list_own_destinations(self.worker.get_queues(), is_amqp=is_amqp)),
             "brokers": self.brokers,
+            "spool_id": "" if self.spool.count_unwritten() else self.spool.read_id(),  # Memory is not handed on.
             "spooled": self.spool.waiting_count,
             "refused": self.spool.refused_count,
             "dropped": self.spool.count_dropped(),
@@ -178,8 +183,10 @@ class Reporter(threading.Thread):
     def handle_error(self, error: Exception) -> DashboardError:
         """Log an error unless it has been logged before, and prepare the records for a wait."""
         problem = error if isinstance(error, DashboardError) else DashboardError(f"Reporting has failed: {error!r}")
-        if not isinstance(problem, DashboardBusy) and str(problem) not in self.problems:
-            log.error("%s Failures wait in %s.", problem, self.spool.directory, exc_info=problem is not error)
+        if not isinstance(problem, DashboardBusy) or time.monotonic() > self.last_success + MAX_BUSY_SECONDS:
+            if str(problem) not in self.problems:
+                log.error("%s Failures wait in %s.", problem, self.spool.directory, exc_info=problem is not error)
+            self.problems.pop(str(problem), None)  # The heartbeat reports the last one.
             self.problems = dict.fromkeys([*self.problems, str(problem)][-10:])
         with suppress(OSError):
             self.spool.sync()

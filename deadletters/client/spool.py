@@ -129,6 +129,16 @@ class Spool:
         except OSError:
             self._dropped_count += 1
 
+    def read_id(self) -> str:
+        """Return a random ID that lasts as long as the directory, or "" if the directory is unusable."""
+        path = self.directory / "spool-id"
+        with suppress(OSError):
+            self.prepare_directory()
+            if not (path.exists() and path.stat().st_size):
+                path.write_text(str(uuid4()))
+            return path.read_text(errors="replace")[:36]
+        return ""
+
     def count_dropped(self) -> int:
         """Return the number of records that this worker has lost, or that an earlier one lost and could not report."""
         with suppress(OSError):

@@ -28,7 +28,7 @@ def _clean(text: str, limit: int = 1_000) -> str:
 
 
 _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
-    "name": lambda name: _clean(name, 200),
+    **dict.fromkeys(["name", "spool_id"], lambda text: _clean(text, 200)),
     # Builds and destinations are compared with those of letters, so they are stored in the same way.
     "build": lambda build: excerpt(mask_tokens(build), MAX_BUILD_LENGTH),
     "destinations": lambda names: [excerpt(mask_tokens(name), 1_000) for name in names[:MAX_DESTINATIONS]],

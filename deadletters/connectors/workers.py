@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from django.contrib.postgres.aggregates import ArrayAgg
-from django.db.models import Count, Exists, Max, OuterRef, Q, Sum, TextField, Value, Window
-from django.db.models.functions import Now, RowNumber, StrIndex, Substr
+from django.db.models import Count, Exists, F, Max, Min, OuterRef, Q, Sum, Window
+from django.db.models.functions import Now, RowNumber
 
 from deadletters.connectors.base import Connector
 from deadletters.connectors.celery import CeleryConnector
@@ -19,9 +19,15 @@ MAX_LISTED = 50
 RETENTION = timedelta(days=7)
 """How long a worker that has gone is kept. Records that it dropped need attention for this long."""
 LEFTOVER_PERIOD = timedelta(days=1)
-"""How long the spool of a worker that has gone needs attention. A worker on another host may have sent it."""
+"""How long the spool of a worker that has gone needs attention. It may have sent the records just before it went."""
 
 _HAS_DROPPED = Q(dropped__gt=0, last_seen_at__gt=Now() - RETENTION)
+_SUCCESSORS = SourceWorker.objects.exclude(spool_id="").filter(
+    source=OuterRef("source"), spool_id=OuterRef("spool_id"), last_seen_at__gt=OuterRef("last_seen_at")
+)
+_HAS_ABANDONED = (
+    ~IS_LIVE & (Q(spooled__gt=0) | Q(refused__gt=0)) & Q(~Exists(_SUCCESSORS), last_seen_at__gt=Now() - LEFTOVER_PERIOD)
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,6 +39,8 @@ class WorkerSummary:
         builds: Their builds, which include "" if a worker reports none.
         spooled: The most records that wait in one spool. Workers on one host share a spool, so a sum would be wrong.
         refused: The most refused records in one spool.
+        abandoned: The most records in one spool whose workers have gone.
+        abandoned_at: When the first such spool was last reported.
         dropped: The records that were lost within `RETENTION`.
         last_dropper_id: The id of the newest worker that has dropped records.
     """
@@ -42,6 +50,8 @@ class WorkerSummary:
     builds: list[str] = field(default_factory=list)
     spooled: int = 0
     refused: int = 0
+    abandoned: int = 0
+    abandoned_at: datetime | None = None
     dropped: int = 0
     last_dropper_id: int | None = None
 
@@ -59,6 +69,8 @@ def summarize_workers() -> Mapping[str, WorkerSummary]:
         "builds": ArrayAgg("build", distinct=True, filter=IS_LIVE, default=[]),
         "spooled": Max("spooled", filter=IS_LIVE, default=0),
         "refused": Max("refused", filter=IS_LIVE, default=0),
+        "abandoned": Max(F("spooled") + F("refused"), filter=_HAS_ABANDONED, default=0),
+        "abandoned_at": Min("last_seen_at", filter=_HAS_ABANDONED),
         "dropped": Sum("dropped", filter=_HAS_DROPPED, default=0),
         "last_dropper_id": Max("pk", filter=_HAS_DROPPED),
     }
@@ -72,19 +84,10 @@ def list_workers(sources: Sequence[str]) -> Mapping[str, list[SourceWorker]]:
 
     Each has `is_live` and `needs_attention`. Those that need attention come first.
     """
-    host = Substr("name", StrIndex("name", Value("@")) + 1, output_field=TextField())
-    successors = SourceWorker.objects.alias(host=host).filter(
-        source=OuterRef("source"), host=OuterRef("host"), last_seen_at__gt=OuterRef("last_seen_at")
-    )
-    has_left_records = (Q(spooled__gt=0) | Q(refused__gt=0)) & Q(last_seen_at__gt=Now() - LEFTOVER_PERIOD)
-    needs_attention = (
-        _HAS_DROPPED
-        | (IS_LIVE & (Q(refused__gt=0) | Q(warnings__len__gt=0)))
-        | (~IS_LIVE & has_left_records & ~Exists(successors))
-    )
+    needs_attention = _HAS_DROPPED | _HAS_ABANDONED | (IS_LIVE & (Q(refused__gt=0) | Q(warnings__len__gt=0)))
     workers = (
         SourceWorker.objects.filter(source__in=sources)
-        .annotate(host=host, is_live=IS_LIVE)
+        .annotate(is_live=IS_LIVE)
         .annotate(needs_attention=needs_attention)
         .filter(Q(is_live=True) | Q(needs_attention=True))
         .annotate(number=Window(RowNumber(), partition_by="source", order_by=["-needs_attention", "name", "pk"]))

@@ -63,6 +63,7 @@ class Migration(migrations.Migration):
                     "brokers",
                     django.contrib.postgres.fields.ArrayField(base_field=models.TextField(), default=list, size=None),
                 ),
+                ("spool_id", models.TextField(db_default="")),
                 ("spooled", models.BigIntegerField(db_default=0)),
                 ("refused", models.BigIntegerField(db_default=0)),
                 ("dropped", models.BigIntegerField(db_default=0)),
@@ -81,5 +82,22 @@ class Migration(migrations.Migration):
                 "required_db_vendor": "postgresql",
                 "constraints": [models.UniqueConstraint(fields=("source", "worker_id"), name="deadletters_workers_id")],
             },
+        ),
+        migrations.AlterField(
+            model_name="alertrule",
+            name="kind",
+            field=models.CharField(
+                choices=[
+                    ("new_group", "New group"),
+                    ("regression", "Regression"),
+                    ("spike", "Spike"),
+                    ("old_letter", "Letter open for too long"),
+                    ("run_stopped", "Recovery run stopped"),
+                    ("worker_silent", "Workers silent"),
+                    ("connector_silent", "Source silent"),
+                ],
+                max_length=20,
+                verbose_name="condition",
+            ),
         ),
     ]

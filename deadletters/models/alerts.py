@@ -16,7 +16,7 @@ class AlertKind(models.TextChoices):
     OLD_LETTER = "old_letter", _("Letter open for too long")
     RUN_STOPPED = "run_stopped", _("Recovery run stopped")
     WORKER_SILENT = "worker_silent", _("Workers silent")
-    CONNECTOR_SILENT = "connector_silent", _("Connector silent")
+    CONNECTOR_SILENT = "connector_silent", _("Source silent")
 
 
 class AlertRule(models.Model):

@@ -5,13 +5,15 @@ from typing import Self
 
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
-from django.db.models import Q
+from django.db.models import F, Q
 from django.db.models.functions import Now
 from django.urls import reverse
 
 WORKER_TIMEOUT = timedelta(seconds=60)
 """How long a worker counts as live after its last request. It sends a heartbeat every 20 seconds."""
 IS_LIVE = Q(is_stopped=False, last_seen_at__gt=Now() - WORKER_TIMEOUT)
+USE_PRECISION = timedelta(minutes=1)
+"""How often the use of a token is recorded."""
 
 
 class RemoteSource(models.Model):
@@ -36,6 +38,13 @@ class SourceTokenQuerySet(models.QuerySet["SourceToken"]):
     def valid(self) -> Self:
         return self.filter(Q(expires_at=None) | Q(expires_at__gt=Now()))
 
+    def in_use(self) -> Self:
+        return self.filter(last_used_at__gt=Now() - USE_PRECISION - WORKER_TIMEOUT)
+
+    def refused(self) -> Self:
+        """Tokens that workers still use although they have ended. The age limit keeps a thief from making noise."""
+        return self.in_use().filter(last_used_at__gte=F("expires_at"), expires_at__gt=Now() - timedelta(days=7))
+
 
 class SourceToken(models.Model):
     """The credential with which the workers of one source report failures and claim recoveries.
@@ -44,7 +53,7 @@ class SourceToken(models.Model):
         digest: The SHA-256 hash of the token, which is not stored.
         suffix: The last characters of the token, by which people recognise it.
         expires_at: When a token that has been rotated or revoked stops working.
-        last_used_at: Accurate to a minute.
+        last_used_at: Accurate to `USE_PRECISION`. It includes requests that were refused because the token had ended.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -76,6 +85,7 @@ class SourceWorker(models.Model):
         name: For display, such as "celery@host".
         destinations: The queues for which it claims recoveries.
         brokers: The addresses of its broker, without credentials.
+        spool_id: The same for all workers that use one spool, or "" if it is unknown.
         spooled: Records that are waiting to be sent.
         refused: Records that the dashboard has refused, and the worker keeps.
         dropped: Records that were lost because the spool was full.
@@ -90,6 +100,7 @@ class SourceWorker(models.Model):
     build = models.TextField(db_default="")
     destinations = ArrayField(models.TextField(), default=list)
     brokers = ArrayField(models.TextField(), default=list)
+    spool_id = models.TextField(db_default="")
     spooled = models.BigIntegerField(db_default=0)
     refused = models.BigIntegerField(db_default=0)
     dropped = models.BigIntegerField(db_default=0)

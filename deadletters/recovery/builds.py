@@ -26,7 +26,7 @@ from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.exceptions import error_message
 from deadletters.filters.selection import Replay
 from deadletters.groups import refingerprint
-from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceWorker
+from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
@@ -120,6 +120,8 @@ def _get_source_builds() -> Iterator[tuple[str, str]]:
     # After an outage of the dashboard, the workers of an old build may not have reconnected yet.
     reconnected = Q(connected_since__gt=F("first_seen_at")) & Q(connected_since__gt=Now() - WORKER_TIMEOUT)
     unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True))
+    # Workers whose token has ended cannot report their build, but still run tasks.
+    unsettled.update(SourceToken.objects.refused().values_list("source", flat=True))
     for source, connector in load_all_connectors().items():
         if has_workers(connector):
             builds = [] if source in unsettled else summaries[source].builds

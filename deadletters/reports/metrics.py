@@ -124,7 +124,7 @@ def _collect_source_workers(connectors: Mapping[str, Connector]) -> Iterator[Met
         workers = summaries[name]
         live.add_metric([name], workers.live)
         last_seen.add_metric([name], workers.last_seen_at.timestamp() if workers.last_seen_at else 0)
-        for state in ("spooled", "refused", "dropped"):
+        for state in ("spooled", "refused", "abandoned", "dropped"):
             records.add_metric([name, state], getattr(workers, state))
     yield from (live, last_seen, records)
 

@@ -33,6 +33,7 @@ from deadletters.models import (
 )
 from deadletters.recovery.queries import replays, runs
 from deadletters.reports import subjects
+from deadletters.reports.sources import get_sources
 from queues import heartbeat
 from queues.conf import conf as queues_conf
 from queues.models import ServiceInstance
@@ -74,6 +75,7 @@ class Summary:
         workers: Workers whose last heartbeat is within INSTANCE_TIMEOUT_SECONDS.
         last_heartbeat_at: The newest heartbeat of any worker.
         has_own_workers: The workers are those of the source, rather than those of the dashboard's queues.
+        sources_with_problems: The number of sources about which the Sources page warns.
     """
 
     open: int
@@ -88,6 +90,7 @@ class Summary:
     workers: int
     last_heartbeat_at: datetime | None
     has_own_workers: bool
+    sources_with_problems: int
 
     @property
     def success_rate(self) -> int | None:
@@ -139,6 +142,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
         workers=workers["alive"],
         last_heartbeat_at=workers["newest"],
         has_own_workers=own is not None,
+        sources_with_problems=sum(row.has_problem for row in get_sources(now, only=source)),
     )
 
 

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import Sum
+from django.db.models import Q, Sum
+from django.utils.timesince import timeuntil
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
@@ -33,7 +34,7 @@ class SourceRow:
         summary: None unless the source has workers that send heartbeats.
         workers: The result of `list_workers`.
         unclaimed: The number of recoveries that wait for each queue that no live worker consumes.
-        has_token: A token of the source is valid.
+        tokens: Those that are valid or `is_refused`, newest first. Each also has `is_in_use`.
     """
 
     name: str
@@ -42,7 +43,7 @@ class SourceRow:
     summary: WorkerSummary | None
     workers: Sequence[Any]
     unclaimed: Mapping[str, int]
-    has_token: bool
+    tokens: Sequence[Any]
     open: int
     redelivered: int
     now: datetime
@@ -50,6 +51,12 @@ class SourceRow:
     @property
     def is_remote(self) -> bool:
         return isinstance(self.connector, RemoteConnector)
+
+    @property
+    def is_connected(self) -> bool:
+        """True if a worker is live, and the newest token has been used. A worker with an older token proves nothing."""
+        valid = [token for token in self.tokens if not token.is_refused]
+        return bool(self.summary and self.summary.live and valid and valid[0].last_used_at)
 
     @property
     def warnings(self) -> list[str]:
@@ -63,11 +70,23 @@ class SourceRow:
                 count,
             )
             warnings.append(message % {"count": f"{count:,}", "queue": escape_controls(mask_and_truncate(queue, 200))})
-        if self.is_remote and not self.has_token:
+        for token in self.tokens:
+            if token.is_refused:
+                warnings.append(_("A worker is using a token that has ended. It can neither report nor recover."))
+            elif token.is_in_use and token.expires_at:
+                time_left = timeuntil(token.expires_at, self.now)
+                warnings.append(_("A worker still uses a token that expires in %(time)s.") % {"time": time_left})
+        if self.is_remote and all(token.is_refused for token in self.tokens):
             warnings.append(_("This source has no valid token, so its workers cannot connect."))
+        elif self.is_remote and self.summary and self.summary.live and not self.is_connected:
+            warnings.append(_("No worker has used the newest token yet."))
         if self.is_remote and self.name in get_connectors():
             warnings.append(_("A connector in the settings has the same name. Rename it, or remove this source."))
         return list(dict.fromkeys(warnings))
+
+    @property
+    def has_problem(self) -> bool:
+        return self.health in ("failing", "silent", "warning", "offline")
 
     @property
     def health(self) -> str:
@@ -115,7 +134,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
     with_workers = [name for name in names if has_workers(connectors.get(name))]
     summaries, workers = summarize_workers(), list_workers(with_workers)
     unclaimed = _count_unclaimed(only)
-    with_token = set(SourceToken.objects.valid().values_list("source", flat=True))
+    tokens = _list_tokens(names)
 
     return [
         SourceRow(
@@ -125,13 +144,23 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
             summary=summaries[name] if name in with_workers else None,
             workers=workers[name],
             unclaimed=unclaimed[name],
-            has_token=name in with_token,
+            tokens=tokens[name],
             open=counts[name, RecoveryStatus.PENDING],
             redelivered=counts[name, RecoveryStatus.REDELIVERED],
             now=now,
         )
         for name in names
     ]
+
+
+def _list_tokens(names: Sequence[str]) -> Mapping[str, Sequence[SourceToken]]:
+    tokens = SourceToken.objects.filter(source__in=names)
+    in_use, refused = tokens.in_use(), tokens.refused()
+    rows = (tokens.valid() | refused).annotate(is_in_use=Q(pk__in=in_use), is_refused=Q(pk__in=refused))
+    by_source = defaultdict(list)
+    for token in rows.order_by("-pk"):
+        by_source[token.source_id].append(token)
+    return by_source
 
 
 def _count_unclaimed(only: str | None) -> Mapping[str, Mapping[str, int]]:

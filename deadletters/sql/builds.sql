@@ -22,6 +22,21 @@ CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS bo
                                                       WHERE w.source = p_source))))
 $$;
 
+-- Returns true if a source's build p_build is p_fix, or was first seen after p_fix in the same service.
+--
+-- A build of this project can fail before it has been registered, and is then the newest. Takes no locks.
+CREATE FUNCTION deadletters_includes_fix(p_source text, p_build text, p_fix text) RETURNS boolean
+LANGUAGE sql STABLE AS $$
+    SELECT p_build = p_fix OR p_build NOT IN ('', 'unversioned') AND deadletters_has_deployed(p_source, p_fix) AND (
+        SELECT coalesce(bool_or(EXISTS (SELECT FROM deadletters_generations f
+                                         WHERE (f.service, f.build, f.source) = (b.service, p_fix, b.source)
+                                           AND f.first_seen_at < b.first_seen_at)), true)
+          FROM deadletters_generations b
+         WHERE b.build = p_build
+           AND (b.source = p_source
+                OR b.source = '' AND NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)))
+$$;
+
 -- A group waits for a build by name only. Returns true if that name can mean a build of p_source.
 --
 -- It cannot if only other sources have failed on a different build, because the fix or mute is then about them. In a

@@ -146,7 +146,7 @@ $$;
 
 -- Apply up to p_limit deltas to the group counts and trends, and create a group for each new fingerprint of version
 -- p_min_version or later. A group regresses if a letter fails after it was resolved, or on the build that was meant
--- to fix it.
+-- to fix it or a later one.
 --
 -- Returns the number of deltas applied, or 0 if another roll-up or a regrouping is in progress.
 -- Locks: a transaction-level advisory lock, the counts in key order, then the groups.
@@ -250,11 +250,12 @@ BEGIN
       FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
                    min(e.last) FILTER (WHERE r.state_at < CASE r.state
                        WHEN 'resolved' THEN e.last
-                       WHEN 'fixed' THEN CASE
-                           WHEN e.last_seen_by_build ->> r.fixed_in_generation IS NULL THEN NULL
-                           WHEN e.source_table <> ALL (r.fixed_sources) THEN NULL
-                           WHEN deadletters_build_concerns_source(f.group_id, r.fixed_in_generation, e.source_table)
-                               THEN (e.last_seen_by_build ->> r.fixed_in_generation)::timestamptz END
+                       WHEN 'fixed' THEN (
+                           SELECT max(b.seen_at::timestamptz) FROM jsonb_each_text(e.last_seen_by_build) b(build, seen_at)
+                            WHERE CASE WHEN e.source_table <> ALL (r.fixed_sources) THEN false
+                                       WHEN deadletters_includes_fix(e.source_table, b.build, r.fixed_in_generation)
+                                       THEN deadletters_build_concerns_source(f.group_id, r.fixed_in_generation, e.source_table)
+                                  END)
                        END) AS regressed_at
               FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint, source_table text,
                    first timestamptz, last timestamptz, last_seen_by_build jsonb)

@@ -56,7 +56,7 @@ _CAUSE_LABELS = {
     "worker_lost": gettext_lazy("The worker was lost too many times while handling the message."),
     "no_handler": gettext_lazy("No running worker handles this message type."),
     "unreadable": gettext_lazy("The payload could not be decoded."),
-    "imported": gettext_lazy("The message failed in another system and was imported."),
+    "imported": gettext_lazy("The message failed in another service or system."),
     "operator": gettext_lazy("An operator dead-lettered the message manually."),
 }
 _SHORT_CAUSE_LABELS = {

@@ -317,7 +317,7 @@ class CelerySource:
         return [message.body for message in messages]
 
     def count_unacknowledged(self) -> int:
-        return len(list(self.connector.capture.spool.directory.iterdir()))
+        return len(list(self.connector.capture.spool.directory.glob("*.*")))
 
     def take_redelivered(self) -> list[bytes]:
         return [message.body for message in self.consume()]

@@ -1,17 +1,15 @@
 """Issue and check the tokens of remote sources. Only the hash of a token is stored."""
 
 import secrets
-from datetime import timedelta
 from hashlib import sha256
 from typing import Any
 
-from django.db.models import Q
+from django.db.models import F, Q
 from django.db.models.functions import Now
 
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 from deadletters.models import RemoteSource, SourceToken
-
-_USE_PRECISION = timedelta(minutes=1)
+from deadletters.models.sources import USE_PRECISION
 
 
 def issue_token(source: RemoteSource) -> str:
@@ -28,15 +26,16 @@ def authenticate(token: str) -> RemoteSource | None:
     """
     if not SOURCE_TOKEN_PATTERN.fullmatch(token):
         return None
-    tokens = SourceToken.objects.valid().filter(digest=_hash(token))
-    is_fresh = Q(last_used_at__gt=Now() - _USE_PRECISION)
-    row: Any = tokens.select_related("source").annotate(is_fresh=is_fresh).first()
+    tokens = SourceToken.objects.filter(digest=_hash(token))
+    has_ended = Q(expires_at__isnull=False, expires_at__lte=Now())
+    is_fresh = Q(last_used_at__gt=Now() - USE_PRECISION) & (~has_ended | Q(last_used_at__gte=F("expires_at")))
+    row: Any = tokens.select_related("source").annotate(is_fresh=is_fresh, has_ended=has_ended).first()
     if row is None:
         return None
     if not row.is_fresh:
-        tokens.exclude(is_fresh).update(last_used_at=Now())
+        tokens.update(last_used_at=Now())
     source: RemoteSource = row.source
-    return source
+    return None if row.has_ended else source
 
 
 def _hash(token: str) -> str:

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models import BooleanField, Exists, Func, OuterRef, Q, QuerySet
 from django.utils import timezone
 from django.utils.translation import gettext_noop
 
@@ -59,8 +59,10 @@ def get_group_trend(group: FailureGroup, span: Span, *, now: datetime, source: s
     """Return the chart of one group, for one of `GROUP_SPANS`."""
     axis = span.axis(now)
     fingerprints = GroupFingerprint.objects.filter(group=group).values("fingerprint")
-    group_sources = GroupCount.objects.filter(fingerprint__in=fingerprints).values("source_table")
-    builds = sources.get_builds(source).filter(Q(source="") | Q(source__in=group_sources))
+    group_counts = GroupCount.objects.filter(fingerprint__in=fingerprints)
+    follows_project = Func("source_table", function="deadletters_follows_project", output_field=BooleanField())
+    is_project_build = Q(Exists(group_counts.filter(follows_project)), source="")
+    builds = sources.get_builds(source).filter(is_project_build | Q(source__in=group_counts.values("source_table")))
     return _build_chart(counts.get_hourly_counts([group.pk], axis.start, source)[group.pk], axis, builds)
 
 

@@ -80,7 +80,7 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
     try:
         if action.name == "recover":
             response = services.recover(dead_letter_id=letter.pk, user=request.user, row_version=row_version)
-            return (_("Sent back to its queue."), False) if response.is_sent else (describe_recovery(response), True)
+            return (_("Recovery started."), False) if response.is_sent else (describe_recovery(response), True)
         changed = services.change_letter(
             dead_letter_id=letter.pk, user=request.user, action=action.name, row_version=row_version
         )

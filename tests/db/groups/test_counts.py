@@ -15,6 +15,7 @@ from deadletters.letters.services.transitions import recover
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
+    Generation,
     GroupDelta,
     GroupFingerprint,
     GroupHour,
@@ -22,6 +23,7 @@ from deadletters.models import (
     SubjectDelta,
 )
 from queues import NewMessage, Subject, Terminal, attributed, handles, send, send_many
+from queues.conf import UNVERSIONED
 from queues.testing import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
@@ -217,6 +219,31 @@ def test_failure_after_fix_regresses_group(triage, state, sql):
     sql(f"UPDATE deadletters_failure_groups SET {triage}")
 
     create_letter(generation="build-1")
+    rollup.roll_up()
+
+    assert FailureGroup.objects.get().state == state
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    ("build", "state"),
+    [
+        ("earlier", "fixed"),
+        ("later", "regressed"),
+        ("not-registered-yet", "regressed"),
+        ("of-another-service", "fixed"),
+        (UNVERSIONED, "fixed"),
+    ],
+)
+def test_failure_on_a_later_build_of_the_service_regresses_group(build, state):
+    create_letter()
+    rollup.roll_up()
+    FailureGroup.objects.update(state="fixed", fixed_in_generation="fix", state_at=datetime(2020, 1, 1, tzinfo=UTC))
+    for day, name in enumerate(["earlier", "fix", "later", UNVERSIONED], 1):
+        Generation.objects.create(service="shop", build=name, first_seen_at=datetime(2020, 1, day, tzinfo=UTC))
+    Generation.objects.create(service="mail", build="of-another-service")
+
+    create_letter(generation=build)
     rollup.roll_up()
 
     assert FailureGroup.objects.get().state == state

@@ -9,10 +9,19 @@ from django.utils import timezone
 
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.remote.tokens import authenticate, issue_token
 from deadletters.connectors.storage import store_messages
 from deadletters.groups.queries import trends
 from deadletters.groups.services import change_group
-from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryRun, RemoteSource, SourceWorker
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    Generation,
+    RecoveryRun,
+    RemoteSource,
+    SourceToken,
+    SourceWorker,
+)
 from deadletters.recovery import builds, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import replays
@@ -84,6 +93,19 @@ def test_replay_waits_while_workers_reconnect_after_an_outage():
     assert replay() == ["billing"]
 
 
+def test_replay_waits_for_workers_whose_token_has_ended():
+    fail("billing", "1.1")
+    triage(FIXED)
+    token = issue_token(RemoteSource.objects.get(name="billing"))
+    SourceToken.objects.update(expires_at=Now())
+    authenticate(token)
+    create_worker("billing", build="1.2")
+    assert replay() == []
+
+    SourceToken.objects.update(last_used_at=Now() - timedelta(minutes=3))
+    assert replay() == ["billing"]
+
+
 def test_each_source_of_a_group_is_replayed_on_its_own_build():
     fail("billing", "1.1"), fail("shop", "1.1")
     triage(FIXED)
@@ -143,6 +165,30 @@ def test_only_the_fixed_source_can_regress_on_the_build():
     assert FailureGroup.objects.get().state == "regressed"
 
 
+@pytest.mark.parametrize(("build", "state"), [("1.1", "fixed"), ("", "fixed"), ("1.3", "regressed")])
+@pytest.mark.parametrize("source", ["billing", "partner"])
+def test_group_regresses_on_a_build_that_followed_the_fix(source, build, state):
+    fail(source, "1.1")
+    triage(FIXED)
+    Generation.objects.create(source=source, service=source, build="1.2", first_seen_at=timezone.now())
+
+    fail(source, build, failed_at=timezone.now())
+
+    assert FailureGroup.objects.get().state == state
+
+
+def test_later_build_does_not_regress_until_its_own_source_has_had_the_fix():
+    fail("billing", "1.1")
+    triage(FIXED)
+    for source in ("", "shop"):
+        for build in ("1.2", "1.3"):
+            Generation.objects.create(source=source, service="shop", build=build, first_seen_at=timezone.now())
+
+    fail("billing", "1.3", failed_at=timezone.now())
+
+    assert FailureGroup.objects.get().state == "fixed"
+
+
 def test_builds_with_one_name_are_registered_for_each_source():
     deploy_project("1.2")
     for source, build in [("billing", "1.2"), ("billing", "1.2"), ("shop", "")]:
@@ -165,7 +211,9 @@ def test_charts_mark_the_deploys_of_the_sources_that_they_show():
 
     assert get_labels(trends.get_overall_trend(span, now=now)) == ["1.1 (billing)", "1.2 (shop)", "p1"]
     assert get_labels(trends.get_overall_trend(span, now=now, source="shop")) == ["1.2 (shop)"]
-    assert get_labels(trends.get_group_trend(group, span, now=now)) == ["1.1 (billing)", "p1"]
+    assert get_labels(trends.get_group_trend(group, span, now=now)) == ["1.1 (billing)"]
+    partners = FailureGroup.objects.exclude(pk=group.pk).get()
+    assert get_labels(trends.get_group_trend(partners, span, now=now)) == ["p1"]
     assert [build.is_live for build in get_latest_builds("shop")] == [True]
 
 

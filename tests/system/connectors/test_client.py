@@ -222,6 +222,20 @@ def test_a_wrong_setting_gives_one_log_line_and_loses_nothing(start, caplog, cha
     assert list_identities() == [task_id]
 
 
+def test_a_lasting_rate_limit_is_reported_in_place_of_an_earlier_error(start, proxy, caplog, monkeypatch):
+    monkeypatch.setattr("deadletters.client.reporter.MAX_BUSY_SECONDS", 0)
+    service = start()
+    service.fail()
+
+    proxy.before = lambda path, body: (502, b"")
+    assert service.step()
+    proxy.before = lambda path, body: (429, b"") if "records" in path else None
+    assert all(service.step() for _ in range(2))
+
+    worker = SourceWorker.objects.get()
+    assert (len(list_log_lines(caplog)), "busy" in worker.warnings[-1], bool(worker.spool_id)) == (2, True, True)
+
+
 @pytest.mark.parametrize("answer", [(200, b"<html>"), (200, b"{}"), (302, b""), (404, b""), (502, b""), HANG_UP])
 def test_only_the_dashboards_own_confirmation_removes_a_record(start, proxy, caplog, answer):
     service = start()

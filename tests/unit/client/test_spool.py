@@ -135,3 +135,12 @@ def test_only_a_record_that_the_broker_is_about_to_forget_waits_for_the_disk(tmp
     spool.sync()
     spool.sync()
     assert sizes == [2, 1]
+
+
+def test_id_lasts_as_long_as_the_directory(tmp_path):
+    directory = tmp_path / "spool"
+    first = Spool(directory, 1_000).read_id()
+    assert Spool(directory, 1_000).read_id() == first != ""
+
+    directory.rename(tmp_path / "lost")
+    assert Spool(directory, 1_000).read_id() not in (first, "")

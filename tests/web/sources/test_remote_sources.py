@@ -15,6 +15,7 @@ from django.urls import include, path
 from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.alerts.conditions import find_silent_connectors
 from deadletters.connectors.celery import LocalDashboard
 from deadletters.connectors.importer import run_import
 from deadletters.connectors.registry import get_connector, load_all_connectors
@@ -24,6 +25,7 @@ from deadletters.connectors.storage import store_messages
 from deadletters.connectors.workers import MAX_LISTED
 from deadletters.letters.services import recover
 from deadletters.models import (
+    AlertRule,
     DeadLetter,
     OperatorAction,
     RemoteSource,
@@ -52,7 +54,9 @@ def lea(client):
 
 @pytest.fixture
 def token(lea):
-    return services.add_source(user=lea, name="billing")
+    token = services.add_source(user=lea, name="billing")
+    authenticate(token)
+    return token
 
 
 def get_health(client):
@@ -70,7 +74,7 @@ def test_added_source_shows_its_token_once_and_stores_it_nowhere(client, lea):
     assert authenticate(token).name == "billing"
     assert "no-store" in response["Cache-Control"]
     variables = get_text(response, "#source-environment").split()[1::2]
-    assert variables == ["DEADLETTERS_URL=http://testserver/", f"DEADLETTERS_TOKEN={token}"]
+    assert variables[:2] == ["DEADLETTERS_URL=http://testserver/", f"DEADLETTERS_TOKEN={token}"]
 
     reloaded = client.post(get_url("source_add"), {"name": "billing"})
     assert (reloaded.status_code, SourceToken.objects.count()) == (409, 1)
@@ -121,6 +125,30 @@ def test_old_token_works_during_the_grace_period_which_is_never_extended(client,
     assert authenticate(new)
     first, second, third = SourceToken.objects.order_by("pk").values_list("expires_at", flat=True)
     assert (first < timezone.now() + HOUR, second > timezone.now() + DAY, third) == (True, True, None)
+
+
+@pytest.mark.parametrize("grace_hours", [0, 24])
+def test_rotation_is_confirmed_only_by_the_new_token(client, lea, token, grace_hours):
+    authenticate(token)
+    create_worker("billing")
+
+    new = services.rotate_token(user=lea, name="billing", grace_hours=grace_hours)
+    assert (select(client.get(PAGE), ".source-connected"), get_health(client)) == ([], "warning")
+
+    authenticate(new)
+    assert select(client.get(PAGE), ".source-connected")
+    assert get_health(client) == ("warning" if grace_hours else "ok")
+    SourceToken.objects.exclude(expires_at=None).update(last_used_at=timezone.now() - HOUR)
+    assert get_health(client) == "ok"
+
+
+def test_one_new_worker_does_not_hide_those_with_an_ended_token(client, lea, token):
+    authenticate(services.rotate_token(user=lea, name="billing", grace_hours=0))
+    create_worker("billing")
+
+    assert (authenticate(token), get_health(client)) == (None, "warning")
+    rule = AlertRule(minutes=0, created_at=timezone.now())
+    assert [finding.key for finding in find_silent_connectors(rule, timezone.now())] == ["billing"]
 
 
 def test_repeated_rotation_issues_no_token_even_after_a_revocation(client, lea, token):
@@ -197,7 +225,12 @@ WORKERS = {
     "dropped long ago": ([{}, {"age": 8 * DAY, "dropped": 1}], "ok"),
     "one of many dropped": ([*[{"name": "a"}] * MAX_LISTED, {"name": "z", "dropped": 1}], "warning"),
     "gone with records": ([{"name": "w@a"}, {"name": "w@b", "age": HOUR, "spooled": 1}], "warning"),
-    "restarted with records": ([{"name": "w2@a"}, {"name": "w1@a", "age": HOUR, "spooled": 1}], "ok"),
+    "same name without a spool ID": ([{"name": "w@a"}, {"name": "w@a", "age": HOUR, "spooled": 1}], "warning"),
+    "restarted with a new spool": ([{"spool_id": "b"}, {"spool_id": "a", "age": HOUR, "spooled": 1}], "warning"),
+    "spool moved to another host": (
+        [{"name": "w@b", "spool_id": "a"}, {"name": "w@a", "spool_id": "a", "age": HOUR, "spooled": 1}],
+        "ok",
+    ),
 }
 
 
@@ -208,6 +241,23 @@ def test_state_follows_the_workers(client, token, workers, expected):
         create_worker("billing", **fields)
 
     assert get_health(client) == expected
+
+
+def test_records_in_an_abandoned_spool_are_reported_until_a_worker_has_it(client, token):
+    def get_reports():
+        findings = find_silent_connectors(AlertRule(minutes=5, created_at=timezone.now()), timezone.now())
+        metric = 'deadletters_source_records{source="billing",state="abandoned"} 500.0'
+        on_overview = select(client.get(get_url("overview")), "#sources-with-problems")
+        return bool(list(findings)), metric in client.get(get_url("metrics")).text, bool(on_overview)
+
+    worker = RemoteWorker("billing")
+    worker.fail()
+    create_worker("billing", HOUR, spool_id="a", spooled=500)
+    worker.beat(spool_id="b")
+    assert get_reports() == (True, True, True)
+
+    worker.beat(spool_id="a")
+    assert get_reports() == (False, False, False)
 
 
 def test_recovery_for_a_queue_without_a_live_worker_needs_attention(client, lea, token):
