@@ -24,7 +24,7 @@ from queues.receiving import receive
 from queues.store import messages
 from queues.testing import drain
 from queues.transports import consumers
-from queues.transports.kombu import create_connection
+from queues.transports.kombu import close_all, create_connection
 
 URL = "memory://"
 NOT_JSONB = {"text": "\x00 \ud800", "number": 10**400}
@@ -99,6 +99,7 @@ def test_published_message_is_received(queue, handlers):
 @pytest.mark.parametrize("exit_reason", ["empty", "error"])
 def test_drain_command_closes_broker_connections(queue, monkeypatch, exit_reason):
     opened = []
+    close_all()  # An earlier test may have left an idle connection.
 
     def record_connection(url, **options):
         opened.append(create_connection(url, **options))
