@@ -18,7 +18,7 @@ from deadletters.client import recoveries
 from deadletters.client.api import API, RequestFailed, read_seconds
 from deadletters.client.brokers import connect_for_recovery, describe_broker
 from deadletters.client.capture import Capture
-from deadletters.client.reporter import MIN_POLL_SECONDS, RETRY_SECONDS, DashboardBusy, DashboardError, Status
+from deadletters.client.reporter import RETRY_SECONDS, DashboardBusy, DashboardError, Status
 from deadletters.client.spool import Record, describe
 from deadletters.common import typed_json
 from deadletters.common.exceptions import NotReady, PublishUnconfirmed, QueuesError
@@ -35,6 +35,7 @@ ATTEMPTS = 3
 """How often a single record is sent before a server error or a lost connection counts as its refusal."""
 LARGE_BODY_LENGTH = 100_000
 CLAIM_SIZE = 100
+MIN_POLL_SECONDS = 0.05
 POLL_GROWTH = 1.3
 """After a recovery, claims slow down gradually, because a run sends its next batch within moments."""
 CLOCK_TOLERANCE = timedelta(seconds=1)
@@ -42,6 +43,8 @@ CLOCK_TOLERANCE = timedelta(seconds=1)
 
 class RemoteDashboard:
     """Sends a worker's records to a dashboard's API, and publishes the recoveries that it claims there."""
+
+    gather_seconds = MIN_POLL_SECONDS
 
     def __init__(self, api: API, capture: Capture, app: Celery) -> None:
         self.api, self.capture, self.spool, self.app = api, capture, capture.spool, app

@@ -18,8 +18,6 @@ from deadletters.client.recoveries import list_own_destinations
 log = logging.getLogger(__package__)
 
 POLL_SECONDS = 0.5
-MIN_POLL_SECONDS = 0.05
-"""Lets the outcomes of recoveries gather into a batch."""
 HEARTBEAT_SECONDS = 20
 RETRY_SECONDS = 5
 MAX_BUSY_SECONDS = 60
@@ -48,6 +46,9 @@ class DashboardBusy(DashboardError):
 
 class Dashboard(Protocol):
     """Where a worker's records go: a database, or an HTTP API. The methods raise `DashboardError`."""
+
+    gather_seconds: float
+    """How long the outcomes of recoveries gather into a batch."""
 
     def send_heartbeat(self, status: Status) -> None: ...
 
@@ -127,7 +128,7 @@ class Reporter(threading.Thread):
                     log.warning("Reporting to the dashboard works again.")
                     self.problems, self.next_heartbeat = {}, 0
                 if self.capture.wakeup.wait(min(POLL_SECONDS, max(self.next_recovery - time.monotonic(), 0))):
-                    time.sleep(MIN_POLL_SECONDS)
+                    self.stopping.wait(self.dashboard.gather_seconds)
 
     def communicate(self, *, is_last_pass: bool) -> bool:
         """Send whatever is due. Return True once the dashboard knows that the worker has stopped."""
@@ -150,7 +151,7 @@ class Reporter(threading.Thread):
             return False
         reported = (self.status["spooled"], self.status["refused"], self.status["dropped"])
         if reported != (0, self.spool.refused_count, self.spool.count_dropped()):  # The Sources page is out of date.
-            self.next_heartbeat = min(self.next_heartbeat, now + 1)
+            self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
         if is_last_pass:
             self.send_heartbeat(is_stopped=True)
         elif time.monotonic() >= self.next_recovery:

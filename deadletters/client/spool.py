@@ -177,7 +177,7 @@ class Spool:
 
     def has_records(self) -> bool:
         """Return True if any records are waiting."""
-        return bool(self._unwritten.copy().keys() - self._unwritten_refused or any(self._scan(_WAITING)))
+        return bool(self._unwritten.copy().keys() - self._unwritten_refused or any(self._scan_waiting()))
 
     def count_unwritten(self) -> int:
         """Return the number of records that only this process has, in its memory."""
@@ -201,27 +201,25 @@ class Spool:
         yield from _group(self._read_files())
 
     def _read_files(self) -> Iterator[tuple[str, bytes]]:
-        cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
         for name, suffix in self._list_in_order():
-            if suffix == _WAITING or name < cutoff:
-                try:
-                    content = (self.directory / (name + suffix)).read_bytes()
-                except FileNotFoundError:
-                    continue
-                except OSError as error:
-                    if self.set_aside({"record_id": name}):
-                        log.error("A record cannot be read, and is kept: %s", error)
-                    continue
-                yield name, content
+            try:
+                content = (self.directory / (name + suffix)).read_bytes()
+            except FileNotFoundError:
+                continue
+            except OSError as error:
+                if self.set_aside({"record_id": name}):
+                    log.error("A record cannot be read, and is kept: %s", error)
+                continue
+            yield name, content
 
     def _list_in_order(self) -> Iterator[tuple[str, str]]:
-        """Yield the files that may be waiting. A long backlog is listed in pages, which bounds the memory."""
-        files = heapq.nsmallest(PAGE_SIZE, self._scan(_WAITING, _INCOMPLETE))
+        """Yield the waiting files. A long backlog is listed in pages, which bounds the memory."""
+        files = heapq.nsmallest(PAGE_SIZE, self._scan_waiting())
         if len(files) < PAGE_SIZE:  # Another worker on this host may have sent some.
             self._unsynced.difference_update(self._unsynced.copy() - {name for name, _ in files})
         while len(files) == PAGE_SIZE:
             yield from files
-            files = heapq.nsmallest(PAGE_SIZE, filter(files[-1].__lt__, self._scan(_WAITING, _INCOMPLETE)))
+            files = heapq.nsmallest(PAGE_SIZE, filter(files[-1].__lt__, self._scan_waiting()))
         yield from files
 
     def remove(self, records: Iterable[Record]) -> None:
@@ -273,6 +271,10 @@ class Spool:
         for filename in [*map("".join, other._scan(_WAITING, _REFUSED, _INCOMPLETE)), _DROPPED]:
             with suppress(FileNotFoundError):
                 (other.directory / filename).rename(self.directory / filename)
+
+    def _scan_waiting(self) -> Iterator[tuple[str, str]]:
+        cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
+        return (file for file in self._scan(_WAITING, _INCOMPLETE) if file[1] == _WAITING or file[0] < cutoff)
 
     def _scan(self, *suffixes: str) -> Iterator[tuple[str, str]]:
         """Yield the name and the suffix of each record that has one of the suffixes."""

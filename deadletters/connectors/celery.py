@@ -81,6 +81,8 @@ class CeleryConnector(Connector):
 class LocalDashboard:
     """Writes a worker's heartbeats and records to the database. See `deadletters.client.reporter.Dashboard`."""
 
+    gather_seconds = 0.5  # Each batch opens a connection, in which PostgreSQL plans its statements afresh.
+
     def __init__(self, connector: CeleryConnector, app: Celery) -> None:
         self.connector, self.app = connector, app
 

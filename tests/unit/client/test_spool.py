@@ -110,6 +110,16 @@ def test_a_record_that_cannot_be_read_is_kept_and_does_not_block_the_others(tmp_
     assert (list_ids(spool), spool.refused_count) == (["1"], 1)
 
 
+def test_a_file_that_was_never_renamed_is_waiting_once_it_is_old(tmp_path):
+    spool = Spool(tmp_path, 2**30)
+    (tmp_path / f"{time.time_ns()}-{'0' * 32}.tmp").write_text(json.dumps(build_failure("new")))
+    assert not spool.has_records()
+
+    (tmp_path / f"{10**18}-{'0' * 32}.tmp").write_text(json.dumps(build_failure("old")))
+
+    assert (spool.has_records(), list_ids(spool)) == (True, ["old"])
+
+
 def test_other_files_in_the_directory_are_left_alone(tmp_path):
     names = {"credentials.json", "1-draft.tmp", "offer.refused"}
     for name in names:
