@@ -5,6 +5,7 @@ Workers call them all the time, so the serializers here only describe them, and 
 
 import json
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -49,11 +50,14 @@ MAX_STATUS_BYTES = 1024 * 1024
 """The limit for claims and heartbeats."""
 RECORD_OVERHEAD_BYTES = 16 * 1024 * 1024
 DEFAULT_CLAIM_SIZE = 100
-MAX_SMALL_BYTES = 99_999
+MAX_SMALL_BYTES = 100_000
 MAX_UPLOADS = 2
 """The most small requests, and the most large ones, that a process reads from one source at once."""
+MAX_UPLOAD_SECONDS = 30
+"""After this, a request no longer counts. Its sender may be gone for good, which must not lock out the source."""
 
-_upload_slots: dict[tuple[str, bool], threading.Semaphore] = {}
+_upload_starts: dict[tuple[str, bool], list[float]] = {}
+_upload_ended = threading.Condition()
 
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id"], str),
@@ -94,14 +98,22 @@ class WorkerOperation(Operation):
 @contextmanager
 def _limit_uploads(source: str, content_length: str) -> Iterator[None]:
     """Raise SourceBusy if this process is already reading enough requests of the source. Each one holds a thread."""
-    is_small = content_length.isdecimal() and len(content_length) <= len(str(MAX_SMALL_BYTES))
-    slots = _upload_slots.setdefault((source, is_small), threading.Semaphore(MAX_UPLOADS))
-    if not slots.acquire(timeout=0.1 if is_small else 0):  # Small ones are read at once, unless their sender stalls.
-        raise batches.SourceBusy
+    is_small = content_length.isdecimal() and float(content_length) <= MAX_SMALL_BYTES
+    starts = _upload_starts.setdefault((source, is_small), [])
+
+    def has_room() -> bool:
+        return sum(start > time.monotonic() - MAX_UPLOAD_SECONDS for start in starts) < MAX_UPLOADS
+
+    with _upload_ended:
+        if not _upload_ended.wait_for(has_room, 0.1 if is_small else 0):  # Small ones normally end at once.
+            raise batches.SourceBusy
+        starts.append(started := time.monotonic())
     try:
         yield
     finally:
-        slots.release()
+        with _upload_ended:
+            starts.remove(started)
+            _upload_ended.notify_all()
 
 
 class WorkerEndpoint(Endpoint):

@@ -71,6 +71,7 @@ class Capture:
 
     Attributes:
         build: The version of the application, or "" if that is unknown.
+        doubtful_spools: Those of other sources, in which this worker may have left records.
         wakeup: Set when a recovery has an outcome, for which a run may be waiting.
     """
 
@@ -79,6 +80,7 @@ class Capture:
         self.build = build
         self.options = options
         self.tasks_with_own_strategy: set[str] = set()
+        self.doubtful_spools: Sequence[Spool] = ()
         self.wakeup = threading.Event()
 
     def is_excluded(self, task_name: str) -> bool:
@@ -170,6 +172,11 @@ class Capture:
                 f"The spool {self.spool.directory} is temporary. Failures that wait there during an outage are lost "
                 "if the host restarts or its container is replaced. Set DEADLETTERS_SPOOL_DIR (for a connector, the "
                 "spool_dir option) to a directory that outlives the worker."
+            )
+        for other in filter(Spool.has_records, self.doubtful_spools):
+            yield (
+                f"Records that were written under another token are waiting in {other.directory}. If they belong to "
+                f"this service, move its .json files to {self.spool.directory}."
             )
         if names := ", ".join(sorted(self.tasks_with_own_strategy)):
             yield f"These tasks have their own Strategy, so their failures may not be captured: {names}."

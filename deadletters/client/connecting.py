@@ -2,18 +2,13 @@
 
 import logging
 import os
-import tempfile
-from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 from celery import Celery, signals
 
-from deadletters.client.brokers import describe_broker
 from deadletters.client.capture import Capture, Options
-from deadletters.client.spool import Spool
-from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
+from deadletters.client.directories import adopt_records, choose_directory
 
 log = logging.getLogger(__package__)
 
@@ -79,31 +74,10 @@ def _install(controller: Any, values: dict[str, str], options: Options) -> None:
     from deadletters.client import api, remote, worker  # Importing `worker` connects signal receivers.
 
     app = controller.app
-    default = Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{_hash(app.main, describe_broker(app))}")
-    root = Path(values["SPOOL_DIR"] or default).absolute()
-    # Workers that consume the same queues of the same broker are one service, whatever their tokens say.
-    queues = sorted(queue.name for queue in app.amqp.queues.consume_from.values() if not queue.auto_delete)
-    service = f"service-{_hash(app.main, describe_broker(app), queues)}"
-    # Services that share a directory must not send each other's records.
-    token = SOURCE_TOKEN_PATTERN.fullmatch(values["TOKEN"])
-    capture = Capture(root / (token["source"] if token else f"_{service}"), values["BUILD"], options)
-    with suppress(OSError):  # The reporter warns about it.
-        _adopt_records(capture.spool, service)
+    capture = Capture(choose_directory(app, values["SPOOL_DIR"], values["TOKEN"]), values["BUILD"], options)
+    capture.doubtful_spools = adopt_records(capture.spool, app)
     dashboard = remote.RemoteDashboard(api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None), capture, app)
     worker.install(controller, capture, dashboard)
-
-
-def _hash(*values: object) -> str:
-    return sha256(ascii(values).encode()).hexdigest()[:16]
-
-
-def _adopt_records(spool: Spool, service: str) -> None:
-    """Take over the records that only this service has written under a wrong token. A file marks its directories."""
-    spool.prepare_directory()
-    (spool.directory / service).touch()
-    for marker in spool.directory.parent.glob(f"*/{service}"):
-        if marker.parent != spool.directory and list(marker.parent.glob("service-*")) == [marker]:
-            spool.take_over(Spool(marker.parent, spool.max_bytes))
 
 
 def _warn_about_missing_settings(**_: Any) -> None:

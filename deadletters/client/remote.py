@@ -15,9 +15,10 @@ from celery import Celery
 from kombu.entity import Queue
 
 from deadletters.client import recoveries
-from deadletters.client.api import API, RequestFailed, read_seconds
+from deadletters.client.api import API, RequestFailed, TokenRejected, read_seconds
 from deadletters.client.brokers import connect_for_recovery, describe_broker
 from deadletters.client.capture import Capture
+from deadletters.client.directories import mark_token
 from deadletters.client.reporter import RETRY_SECONDS, DashboardBusy, DashboardError, Status
 from deadletters.client.spool import Record, describe
 from deadletters.common import typed_json
@@ -33,7 +34,6 @@ MAX_UNAVAILABLE = 3
 """How often a batch is repeated after a 503 before it is suspected of being the cause."""
 ATTEMPTS = 3
 """How often a single record is sent before a server error or a lost connection counts as its refusal."""
-LARGE_BODY_LENGTH = 100_000
 CLAIM_SIZE = 100
 MIN_POLL_SECONDS = 0.05
 POLL_GROWTH = 1.3
@@ -52,15 +52,19 @@ class RemoteDashboard:
         self.clock_offset = timedelta(0)
         self.publisher: Publisher | None = None
         self.poll_seconds = MIN_POLL_SECONDS
-        self.unavailable_count = self.failed_count = 0
-        """Since records were last stored: the 503 responses, and the small records that failed in every attempt."""
+        self.unavailable_count = 0
         self.last_refusal = self.broker_problem = ""
 
     def send_heartbeat(self, status: Status) -> None:
         problems = [self.last_refusal if status["refused"] else "", self.broker_problem]
         status = {**status, "warnings": [*status["warnings"], *filter(None, problems)]}
         sent_at = datetime.now(UTC)
-        response = self.api.post("heartbeats", status, "source")
+        try:
+            response = self.api.post("heartbeats", status, "source")
+        except TokenRejected:
+            mark_token(self.spool, is_accepted=False)
+            raise
+        mark_token(self.spool, is_accepted=True)
         with suppress(KeyError, TypeError, ValueError):
             offset = datetime.fromisoformat(response["time"]) - sent_at
             # The request's duration is the uncertainty. Small corrections would only reorder this worker's records.
@@ -105,22 +109,18 @@ class RemoteDashboard:
             self.unavailable_count += error.status == HTTPStatus.SERVICE_UNAVAILABLE
             if error.status == HTTPStatus.SERVICE_UNAVAILABLE and self.unavailable_count <= MAX_UNAVAILABLE:
                 raise
-            # A proxy may refuse a large body by closing the connection. If a heartbeat works, the batch is the cause.
+            # A proxy may refuse a large body by closing the connection. If other requests work, the batch is the cause.
             self.send_heartbeat(status)
+            self.api.post("records", {"records": []}, "results")
             if half := len(batch) // 2:
                 self._send_batch(batch[:half], status)
                 self._send_batch(batch[half:], status)
-            elif 400 <= (error.status or 0) < 500:
-                self._set_aside(batch[0], str(error))
-            elif attempts > 1:
+            elif attempts > 1 and not 400 <= (error.status or 0) < 500:
                 self._send_batch(batch, status, attempts - 1)
             else:
                 self._set_aside(batch[0], str(error))
-                self.failed_count += len(batch[0].get("body") or batch[0].get("body_base64") or "") < LARGE_BODY_LENGTH
-                if self.failed_count > 1:  # Probably no record can be stored at the moment.
-                    raise
             return
-        self.unavailable_count = self.failed_count = 0
+        self.unavailable_count = 0
         by_id = {result.get("record_id"): result for result in results}
         for record in batch:
             result = by_id.get(record["record_id"], {})
@@ -150,7 +150,7 @@ class RemoteDashboard:
         self.claim_id = uuid4()  # Until here, a lost response is fetched again under the same ID.
         # After the lease, another worker may publish the same tasks.
         deadline = claimed_at + read_seconds(claim.get("lease_seconds"), default=60, maximum=3600) / 2
-        self.broker_problem = self.broker_problem if not claim["recoveries"] else ""
+        self.broker_problem = ""
         for recovery in claim["recoveries"]:
             if self.broker_problem or time.monotonic() > deadline:
                 outcome, error = "released", self.broker_problem or "The worker had no time to publish the task."

@@ -83,9 +83,9 @@ class Reporter(threading.Thread):
         """The errors since everything last worked, in order. Each is logged once."""
         self.last_success = time.monotonic()
         self.status: Status = {}
-        self.has_lost_broker = False
+        self.was_broker_lost = False
         self.next_heartbeat = self.next_recovery = 0.0
-        self.offers_everything = True
+        self.are_all_refused_due = True
         """Whether all refused records are due, as they are when the worker starts and when it stops."""
 
     def stop(self) -> None:
@@ -110,7 +110,7 @@ class Reporter(threading.Thread):
         is_last_pass = False
         while True:
             if self.stopping.is_set() and not is_last_pass:
-                is_last_pass = self.offers_everything = True
+                is_last_pass = self.are_all_refused_due = True
             try:
                 if self.communicate(is_last_pass=is_last_pass):
                     return
@@ -134,8 +134,8 @@ class Reporter(threading.Thread):
         """Send whatever is due. Return True once the dashboard knows that the worker has stopped."""
         now, has_outcomes = time.monotonic(), self.capture.wakeup.is_set()
         self.capture.wakeup.clear()
-        if self.worker.has_lost_broker() != self.has_lost_broker:
-            self.has_lost_broker, self.next_heartbeat = not self.has_lost_broker, 0
+        if self.worker.has_lost_broker() != self.was_broker_lost:
+            self.was_broker_lost, self.next_heartbeat = not self.was_broker_lost, 0
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
         if self.spool.has_records():
@@ -144,9 +144,9 @@ class Reporter(threading.Thread):
                 self.capture.wakeup.set()
                 return False
             self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
-        self.spool.offer_refused(everything=self.offers_everything)  # Only now, so that they hold up no others.
-        if self.offers_everything:
-            self.offers_everything = False
+        self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
+        if self.are_all_refused_due:
+            self.are_all_refused_due = False
             self.capture.wakeup.set()
             return False
         reported = (self.status["spooled"], self.status["refused"], self.status["dropped"])
@@ -161,7 +161,7 @@ class Reporter(threading.Thread):
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         self.spool.measure(force=is_stopped)
         errors = [self.spool.write_error, *list(self.problems)[-1:]]
-        if self.has_lost_broker:
+        if self.was_broker_lost:
             errors.append("The worker has lost its connection to the broker, so it can run no tasks.")
         is_amqp = describe_broker(self.worker.app).startswith("amqp")
         self.status = {

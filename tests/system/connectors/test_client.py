@@ -148,7 +148,7 @@ class Service:
         """Do everything that a worker does periodically. Return the error, if there was one."""
         self.reporter.next_heartbeat = self.reporter.next_recovery = 0
         try:
-            if self.reporter.offers_everything:
+            if self.reporter.are_all_refused_due:
                 self.reporter.communicate(is_last_pass=False)
             self.reporter.communicate(is_last_pass=False)
         except Exception as error:
@@ -165,8 +165,9 @@ def proxy(live_server):
 
 
 @pytest.fixture
-def start(proxy, tmp_path):
+def start(proxy, tmp_path, monkeypatch):
     """Return a function that starts a worker of the source "billing". They share a queue and a spool."""
+    monkeypatch.setattr("deadletters.client.spool.MIN_REFUSED_SECONDS", 3600)  # The tests offer records themselves.
     token, started = issue_token(RemoteSource.objects.create(name="billing")), []
     with current_app.connection_for_write() as connection:
         queue = Queue(f"billing-{uuid4().hex[:8]}", channel=connection.default_channel)
@@ -283,23 +284,23 @@ def test_a_connection_that_was_closed_while_idle_is_replaced(start, proxy):
 @pytest.mark.parametrize("answer", [(413, b""), (500, b""), (503, b""), HANG_UP])
 def test_a_refused_record_is_kept_and_reported_and_does_not_block_the_others(start, proxy, answer):
     service = start()
-    before, refused, *after = [service.fail(argument) for argument in ("a", "poison", "b", "c")]
+    before, *refused, after = [service.fail(argument) for argument in ("a", "poison", "poison", "poison", "b")]
     proxy.before = lambda path, body: answer if b"poison" in body else None
 
-    eventually(lambda: not service.step(), "the other records are sent")
+    eventually(lambda: not service.step() or answer[0] != 503, "the dashboard is no longer taken to be unavailable")
     service.step()
 
     worker = SourceWorker.objects.get()
-    assert list_identities() == sorted([before, *after])
-    assert (worker.spooled, worker.refused, any("refused" in warning for warning in worker.warnings)) == (0, 1, True)
+    assert list_identities() == sorted([before, after])
+    assert (worker.spooled, worker.refused, any("refused" in warning for warning in worker.warnings)) == (0, 3, True)
     proxy.before = lambda path, body: None
     start().step()
-    assert refused in list_identities()
+    assert set(refused) < set(list_identities())
 
 
 @pytest.mark.parametrize("answer", [(500, b""), (502, b""), HANG_UP])
 def test_one_failed_request_is_not_a_refusal(start, proxy, caplog, answer):
-    service, answers = start(), [answer, answer]
+    service, answers = start(), [answer]
     task_id = service.fail()
     proxy.before = lambda path, body: answers.pop() if path == "records" and answers else None
 
@@ -316,7 +317,7 @@ def test_a_dashboard_that_stores_nothing_is_not_asked_about_every_record(start, 
 
     assert service.step()
 
-    assert service.capture.spool.refused_count == 2
+    assert service.capture.spool.refused_count == 0
 
 
 def test_a_spool_that_cannot_be_written_is_reported_and_logged_once(start, tmp_path, caplog):
@@ -438,6 +439,8 @@ def test_a_recovery_waits_while_the_workers_broker_is_unreachable(start, lea, mo
 
     monkeypatch.delenv("CELERY_BROKER_WRITE_URL")
     eventually(lambda: not service.step() and service.consume(), "the task is published")
+    service.step()
+    assert not any("broker" in warning for warning in SourceWorker.objects.get().warnings)
 
 
 def test_a_recovery_is_not_published_once_its_lease_may_have_ended(start, proxy, lea):
@@ -454,7 +457,7 @@ def test_a_recovery_is_not_published_once_its_lease_may_have_ended(start, proxy,
 def test_stopping_sends_the_last_records_the_refused_ones_and_a_last_heartbeat(start, proxy):
     service = start()
     refused = service.fail()
-    proxy.before = lambda path, body: (413, b"") if path == "records" else None
+    proxy.before = lambda path, body: (413, b"") if b"record_id" in body else None
     service.reporter.start()
     eventually(lambda: "claims" in proxy.paths, "the worker is running")
     proxy.before = lambda path, body: None

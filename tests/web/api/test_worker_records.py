@@ -290,9 +290,10 @@ def test_oldest_workers_are_forgotten_unless_they_have_lost_records(worker, monk
     assert set(SourceWorker.objects.values_list("name", flat=True)) == {"other", "0", "3", "4"}
 
 
-def test_slow_uploads_of_one_source_hold_few_threads_and_delay_no_other_request(live_server):
+def test_slow_uploads_of_one_source_hold_few_threads_and_delay_no_other_request(live_server, monkeypatch):
     noisy, quiet = RemoteWorker("noisy"), RemoteWorker("quiet")
     large = failure(body="x" * 200_000)
+    monkeypatch.setattr("deadletters.api.workers.MAX_UPLOAD_SECONDS", TIMEOUT)
     with ExitStack() as stack:
         uploads = [stack.enter_context(closing(HTTPConnection(live_server.url[7:]))) for _ in range(MAX_UPLOADS + 1)]
         body = json.dumps({"records": [], "padding": "x" * 200_000}).encode()
@@ -302,10 +303,11 @@ def test_slow_uploads_of_one_source_hold_few_threads_and_delay_no_other_request(
 
         (answered,), _, _ = select([upload.sock for upload in uploads], [], [], TIMEOUT)
         assert (noisy.send(failure()), quiet.send(large)) == (["stored"], ["stored"])
+        monkeypatch.setattr("deadletters.api.workers.MAX_UPLOAD_SECONDS", 0)
+        assert noisy.send(large) == ["stored"]  # Uploads that never end do not lock out their source.
 
         for upload in uploads:
             expected = 429 if upload.sock is answered else 200
             upload.send(body[1:])
             with upload.getresponse() as response:
                 assert response.status == expected
-    assert noisy.send(large) == ["stored"]
