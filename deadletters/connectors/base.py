@@ -132,6 +132,7 @@ class Connector:
         label: The name of the other system, for display.
         polls: Whether the periodic task and `dead_letters import` call `fetch`. Only messages that are fetched can
             belong to a letter of another source.
+        is_confined: Whether even its fetched messages never belong to a letter of another source.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
         runs_in_consumers: Whether failures and receipts come from the consumers themselves, and not from a broker.
@@ -145,6 +146,7 @@ class Connector:
 
     label: ClassVar[str] = ""
     polls: bool = True
+    is_confined: bool = False
     imports_exclusively: ClassVar[bool] = True
     runs_in_consumers: ClassVar[bool] = False
     supports_edits: ClassVar[bool] = True

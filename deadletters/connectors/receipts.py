@@ -56,7 +56,7 @@ class IssuedToken(NamedTuple):
         """Return True if the connector can see what becomes of this letter's message."""
         if self.source == connector.name:
             return True
-        if not connector.polls:  # A report says whatever its author likes.
+        if connector.is_confined or not connector.polls:  # A report says whatever its author likes.
             return False
         if self.source == OUTBOX or self.is_remote:
             return not connector.runs_in_consumers

@@ -139,7 +139,8 @@ class _Entry:
         if task := _identify_broker_task(connector, message):
             # It gets the keys that the worker's report of the same task has.
             message, key = replace(message, type=task[0]), _escape(task[1])
-            side, queue, body = BROKER, message.consumer_queue or queue, decompress(message.headers, body)
+            side = None if connector.is_confined else BROKER  # A broker's letter takes the reports of other sources.
+            queue, body = message.consumer_queue or queue, decompress(message.headers, body)
         names = [message.type, queue or None, *([message.variant] if message.variant else [])]
         digest = sha256(json.dumps(names).encode() + body).hexdigest()
         source_id = _get_source_id(key) if key else uuid7()
@@ -342,7 +343,7 @@ class _Letters:
         token_ids = [entry.token.dead_letter_id for entry in entries if entry.token]
         source_ids = [source_id for entry in entries if entry.identity or entry.side for source_id in entry.source_ids]
         # A report says whatever its author likes, so it never reaches the letters of another source.
-        only_source = None if connector.polls else connector.name
+        only_source = connector.name if connector.is_confined or not connector.polls else None
         rows = fetch_all(_FIND_LETTERS_SQL, [uuid_array(token_ids), uuid_array(source_ids), only_source])
         letters = [_Letter(*row) for row in rows]
         self.connector = connector

@@ -68,6 +68,10 @@ def change_group(
     cleaned = GroupTriageForm(changes, instance=group, reason=reason).get_values()
     if open_count is not None and cleaned.get("state") == GroupState.RESOLVED and count_open(group) > open_count:
         raise StaleChange
+    sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
+    is_wider = group.muted_sources is not None and (sources is None or not set(sources) <= set(group.muted_sources))
+    if is_wider and any(cleaned.get(name) for name in MUTE_FIELDS):
+        cleaned = {**dict.fromkeys(MUTE_FIELDS), **cleaned}  # The other conditions were not meant for these sources.
     cleaned = {**cleaned, **_extend_decisions(user, group, cleaned)}
     changed = ChangeSet.compare(group, cleaned)
     if not changed:
@@ -85,7 +89,6 @@ def change_group(
         authorize_groups(user, permissions.RECOVER, [group_id])
         values["fixed_sources"] = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
 
-    sources = get_allowed_sources(user, permissions.TRIAGE).as_list()
     if any(changed.after.get(name) for name in MUTE_FIELDS):
         values["muted_sources"] = sources
     if "state" in changed.after:

@@ -39,7 +39,7 @@ $$;
 
 -- A group waits for a build by name only. Returns true if that name can mean a build of p_source.
 --
--- It cannot if only other sources have failed on a different build, because the fix or mute is then about them. In a
+-- It cannot if only other sources have failed on a build before it, because the fix or mute is then about them. In a
 -- group with too many letters to tell, returns true. Takes no locks.
 CREATE FUNCTION deadletters_build_concerns_source(p_group uuid, p_build text, p_source text) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
@@ -49,14 +49,20 @@ BEGIN
         RETURN true;
     END IF;
     RETURN (
-        SELECT count(*) = 10000 OR bool_or(l.is_same) FILTER (WHERE l.has_other_build) IS NOT FALSE
-          FROM (SELECT l.source_table = p_source
-                       OR (l.origin IS NULL AND deadletters_follows_project(p_source)) AS is_same,
-                       EXISTS (SELECT FROM deadletters_occurrences o
-                                WHERE o.dead_letter_id = l.dead_letter_id AND o.generation <> p_build) AS has_other_build
-                  FROM deadletters_group_fingerprints f
-                  JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
-                 WHERE f.group_id = p_group LIMIT 10000) l);
+        WITH letters AS (
+            SELECT l.dead_letter_id, l.source_table, l.origin IS NULL AS is_native
+              FROM deadletters_group_fingerprints f
+              JOIN wh_dead_letters l ON l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
+             WHERE f.group_id = p_group LIMIT 10000
+        ), builds AS MATERIALIZED (
+            SELECT DISTINCT l.source_table, l.is_native,
+                   unnest(ARRAY(SELECT o.generation FROM deadletters_occurrences o
+                                 WHERE o.dead_letter_id = l.dead_letter_id)) AS build
+              FROM letters l
+        )
+        SELECT (SELECT count(*) FROM letters) = 10000
+               OR bool_or(b.source_table = p_source OR b.is_native AND deadletters_follows_project(p_source)) IS NOT FALSE
+          FROM builds b WHERE NOT deadletters_includes_fix(b.source_table, b.build, p_build));
 END $$;
 
 -- Returns true if a build that a group waits for has been deployed by one of the group's sources.

@@ -49,9 +49,9 @@ def handle_import(context: Context) -> int:
             raise UsageError("A file can be imported into only one connector.")
         connectors = connectors or [jsonlines.FileSource("file")]
         if not get_allowed_sources(context.user, permissions.TRIAGE).is_all:
-            # Treat the lines as reports, which cannot reach the letters of other sources.
+            # The user can write anything in the file, so it must not reach the letters of other sources.
             connectors = [copy(connectors[0])]
-            connectors[0].polls = False
+            connectors[0].is_confined = True
     elif pushed := [connector.name for connector in connectors if not connector.polls]:
         raise UsageError(f"{pushed[0]} reports its own failures, so there is nothing to fetch.")
     elif not connectors:

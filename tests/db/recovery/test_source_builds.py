@@ -177,6 +177,22 @@ def test_group_regresses_on_a_build_that_followed_the_fix(source, build, state):
     assert FailureGroup.objects.get().state == state
 
 
+@pytest.mark.parametrize("changes", [FIXED, {"muted_until_generation": "1.2"}])
+def test_old_build_of_another_source_ends_neither_fix_nor_mute(changes):
+    for build in ("1.2", "2.0"):
+        Generation.objects.create(source="shop", service="shop", build=build, first_seen_at=timezone.now())
+    fail("billing", "1.1"), fail("shop", "2.0")
+    triage(changes)
+
+    fail("shop", "2.0", failed_at=timezone.now())
+    builds.check()
+
+    assert FailureGroup.objects.filter(**changes).exists()
+    create_worker("billing", build="1.2")
+    assert replay() == (["billing"] if changes == FIXED else [])
+    assert FailureGroup.objects.get().muted_until_generation is None
+
+
 def test_later_build_does_not_regress_until_its_own_source_has_had_the_fix():
     fail("billing", "1.1")
     triage(FIXED)

@@ -453,6 +453,35 @@ def test_imported_file_cannot_reopen_a_letter_of_another_source(stranger, settin
     assert DeadLetter.objects.filter(source_table="queue").exists()
 
 
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("is_limited_first", [False, True])
+def test_task_in_a_file_gets_one_letter_whoever_imports_it(stranger, settings, tmp_path, is_limited_first):
+    settings.DEADLETTERS = {"CONNECTORS": {"queue": {"BACKEND": "tests.support.connectors.MemoryConnector"}}}
+    file, headers = tmp_path / "failed.jsonl", {"task": "shop.pack", "id": str(uuid4())}
+    line = {"id": "broker-1", "type": "shop.pack", "body": "[[], {}, {}]", "headers": headers, "destination": "shop"}
+    file.write_text(json.dumps({**line, "error": "Failed", "failed_at": timezone.now().isoformat()}))
+    limited = ["--as", join(stranger, ["queue"]).username]
+
+    for options in (limited, []) if is_limited_first else ([], limited):
+        assert shell.run("import", "queue", "--file", file, *options).code == 0
+
+    letter = DeadLetter.objects.get()
+    assert letter.occurrence_count == 1
+    assert ("side" in letter.origin) is not is_limited_first
+
+
+def test_new_mute_does_not_spread_the_conditions_of_a_narrower_one(member, admin_user):
+    group = get_group(create_in_group(INBOX))
+    change_group(group_id=group.pk, user=member, changes={"muted_until_generation": "build-9"})
+    until = timezone.now() + timedelta(hours=1)
+
+    change_group(group_id=group.pk, user=admin_user, changes={"muted_until": until})
+
+    group.refresh_from_db()
+    assert group.is_muted(timezone.now(), [INBOX, OUTBOX])
+    assert not group.is_muted(until, [OUTBOX])
+
+
 @pytest.mark.parametrize("by_merge", [False, True])
 def test_fix_replays_only_sources_that_its_user_may_recover(stranger, admin_user, by_merge):
     user = join(join(stranger, [INBOX], RECOVER), None, TRIAGE)
