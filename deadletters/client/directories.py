@@ -26,6 +26,7 @@ def choose_directory(app: Celery, root: str, token: str) -> Path:
     """Return the directory for a worker's spool. If `root` is empty, it is a temporary one."""
     default = Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{_hash(app.main, describe_broker(app))}")
     match = SOURCE_TOKEN_PATTERN.fullmatch(token)
+    root = os.path.expanduser(root)  # noqa: PTH111 - Path.expanduser() raises for a user without a home
     return Path(root or default).absolute() / (match["source"] if match else f"_{_get_marker(app)}")
 
 

@@ -36,7 +36,8 @@ from queues.store.controls import database_now
 
 INSTALL_COMMAND = 'pip install "git+REPOSITORY_URL#subdirectory=deadletters/client"'
 ENVIRONMENT = (
-    "export DEADLETTERS_URL={url}\nexport DEADLETTERS_TOKEN={token}\nexport DEADLETTERS_SPOOL_DIR=/var/spool/{name}"
+    "export DEADLETTERS_URL={url}\nexport DEADLETTERS_TOKEN={token}\n"
+    "export DEADLETTERS_SPOOL_DIR=~/.local/state/deadletters"
 )
 CONNECT_CODE = "from deadletters.client import connect\n\nconnect(app)  # The Celery app."
 
@@ -178,7 +179,7 @@ def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPSta
         "can_remove": name in get_allowed_sources(request.user, permissions.REMOVE_SOURCE),
         "has_api": bool(url),
         "install_command": INSTALL_COMMAND,
-        "environment": ENVIRONMENT.format(url=url or "API_URL", token=extra.get("token", "TOKEN"), name=name),
+        "environment": ENVIRONMENT.format(url=url or "API_URL", token=extra.get("token", "TOKEN")),
         "connect_code": CONNECT_CODE,
         "rotate_form": RotateForm(initial={"newest_token_id": services.get_newest_token_id(remote)}),
         "remove_form": RemoveForm(),

@@ -53,3 +53,9 @@ def test_records_of_several_workers_are_adopted_only_if_they_have_one_app(start,
     start("staging", **second, answers=[False], fails=True)
 
     assert start("billing") == result
+
+
+def test_the_root_can_be_in_the_home_directory(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with Celery(broker="redis://127.0.0.1:1", set_as_current=False, fixups=[]) as app:
+        assert choose_directory(app, "~/spool", f"dls_billing_{'0' * 48}") == tmp_path / "spool" / "billing"
