@@ -22,14 +22,19 @@ class ExhaustedAction(models.TextChoices):
 
 
 class RecoveryPolicy(models.Model):
-    """The automatic recovery rule for a cause, or for a cause and a failure reason.
+    """The automatic recovery rule for the letters of a source, message type, cause and failure reason.
 
-    A policy with a matching reason takes precedence. The defaults are created once and can be edited in the admin.
+    An empty field matches every letter. `deadletters_evaluate_policy` in `sql/policies.sql` chooses among the policies
+    that match. The defaults are created once and can be edited in the admin.
     """
 
     id = models.BigAutoField(primary_key=True)
     name = models.CharField(max_length=100)
-    cause = models.CharField(max_length=20, choices=[(c.value, c.value.replace("_", " ")) for c in Cause])
+    # A `source_table`. There is no foreign key, because most sources have no row.
+    source = models.CharField(max_length=200, blank=True, default="", db_default="")
+    # A pattern in which `*` is the only wildcard.
+    message_type = models.CharField(max_length=500, blank=True, default="", db_default="")
+    cause = models.CharField(max_length=20, blank=True, choices=[(c.value, c.value.replace("_", " ")) for c in Cause])
     failure_reason = models.IntegerField(
         choices=[(r.value, r.name.replace("_", " ").lower()) for r in FailureReason], null=True, blank=True
     )
@@ -45,7 +50,13 @@ class RecoveryPolicy(models.Model):
         verbose_name_plural = "recovery policies"
         constraints = [
             models.UniqueConstraint(
-                name="deadletters_recovery_policies_unique", fields=["cause", "failure_reason"], nulls_distinct=False
+                name="deadletters_recovery_policies_unique",
+                fields=["cause", "failure_reason", "source", "message_type"],
+                nulls_distinct=False,
+            ),
+            # Otherwise one policy would opt in terminal errors, messages that crash workers and imported letters.
+            models.CheckConstraint(
+                name="deadletters_recovery_policies_automatic_has_cause", condition=Q(is_automatic=False) | ~Q(cause="")
             ),
             models.CheckConstraint(
                 name="deadletters_recovery_policies_action_valid",
@@ -61,10 +72,13 @@ class PolicyUpdateJob(models.Model):
     """A background job that applies a changed policy or group to existing letters, newest first.
 
     The job is created in the same transaction as the change and deleted on completion. `cursor_at` and `cursor_id`
-    identify the last letter processed, and are None until the job starts.
+    identify the last letter processed, and are None until the job starts. A policy's job has the policy's `source`,
+    `message_type`, `cause` and `failure_reason`.
     """
 
     id = models.BigAutoField(primary_key=True)
+    source = models.TextField(default="", db_default="")
+    message_type = models.TextField(default="", db_default="")
     cause = models.TextField(null=True)
     failure_reason = models.IntegerField(null=True)
     group_id = models.UUIDField(null=True)

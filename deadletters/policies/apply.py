@@ -17,6 +17,7 @@ from deadletters.core import wakeups
 from deadletters.models import DeadLetter, PolicyUpdateJob
 from deadletters.policies import queries
 from deadletters.policies.decisions import apply_policies
+from deadletters.policies.queries import PolicyScope
 
 BATCH_ROWS = 1_000
 """Letters per transaction."""
@@ -33,9 +34,9 @@ class ScanResult:
     has_more: bool
 
 
-def enqueue_policy_update(cause: str, reason: int | None) -> None:
+def enqueue_policy_update(scope: PolicyScope) -> None:
     """Create a job for a policy's open letters. Call this in the transaction that changes the policy."""
-    PolicyUpdateJob.objects.create(cause=cause, failure_reason=reason)
+    PolicyUpdateJob.objects.create(**scope._asdict())
     wakeups.wake_scheduler()
 
 
@@ -84,7 +85,7 @@ def _process_batch(job: PolicyUpdateJob) -> tuple[int, bool]:
     if job.group_id:
         batch = queries.scan_by_group(job.group_id, after=after, limit=BATCH_ROWS)
     else:
-        batch = queries.scan_by_cause(job.cause or "", job.failure_reason, after=after, limit=BATCH_ROWS)
+        batch = queries.scan_by_scope(PolicyScope.of(job), after=after, limit=BATCH_ROWS)
     if batch.cursor is None:
         job.delete()
         return 0, True

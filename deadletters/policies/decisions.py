@@ -25,6 +25,7 @@ class Decision(StrEnum):
     AWAITS_BUILD = "awaits_build"
     AWAITS_LETTER_COUNT = "awaits_letter_count"
     AWAITS_GROUP = "awaits_group"  # It has not been refingerprinted yet.
+    AWAITS_HANDLER = "awaits_handler"  # See `recovery.missing_handlers`.
     HELD = "held"
     GROUP_HELD = "group_held"
     GIVEN_UP = "given_up"
@@ -40,12 +41,14 @@ class LetterDecision(NamedTuple):
 
     Attributes:
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
+        policy_id: The policy that applies, even if it is manual, or None.
         max_recoveries: The limit of the letter's policy, or None if it has no automatic policy.
         is_exhausted: The letter has reached that limit.
     """
 
     decision: Decision
     next_recovery_at: datetime | None
+    policy_id: int | None
     max_recoveries: int | None
     is_exhausted: bool
 
@@ -63,7 +66,7 @@ def decide(
     """
     policies_json = None if policies is None else json.dumps([model_to_dict(policy) for policy in policies])
     rows = fetch_all(
-        "SELECT dead_letter_id, decision, next_recovery_at, max_recoveries, is_exhausted"
+        "SELECT dead_letter_id, decision, next_recovery_at, policy_id, max_recoveries, is_exhausted"
         " FROM deadletters_decide(%s::uuid[], %s, %s, %s)",
         [uuid_array(ids), now, reschedule, policies_json],
     )

@@ -3,17 +3,30 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from deadletters.core.db import fetch_all
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
 
 ScanCursor = tuple[datetime, UUID]
 """The `dead_lettered_at` and id of the last letter scanned."""
 
 SCAN_FACTOR = 10
 """Rows scanned per row requested. The conditions are not fully indexed, so the scan needs its own limit."""
+
+
+class PolicyScope(NamedTuple):
+    """The fields of a `RecoveryPolicy` that select its letters. An empty value matches every letter."""
+
+    source: str = ""
+    message_type: str = ""
+    cause: str = ""
+    failure_reason: int | None = None
+
+    @classmethod
+    def of(cls, row: RecoveryPolicy | PolicyUpdateJob) -> "PolicyScope":
+        return cls(row.source, row.message_type, row.cause or "", row.failure_reason)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,11 +39,14 @@ class LetterBatch:
 
 _UNRESOLVED = f"{RecoveryStatus.PENDING}, {RecoveryStatus.RECOVERING}, {RecoveryStatus.HELD}"
 
-_BY_CAUSE_SQL = f"""
-SELECT dead_lettered_at, dead_letter_id, coalesce(cause, '') IN ('', %(cause)s) AS is_match
+_BY_SCOPE_SQL = f"""
+SELECT dead_lettered_at, dead_letter_id,
+       (%(cause)s = '' OR coalesce(cause, '') IN ('', %(cause)s))
+       AND deadletters_matches_source(source_table, %(source)s)
+       AND deadletters_matches_type(message_type, %(message_type)s) AS is_match
   FROM wh_dead_letters
  WHERE recovery_status = {RecoveryStatus.PENDING}
-   AND (%(reason)s::integer IS NULL OR failure_reason = %(reason)s)
+   AND (%(failure_reason)s::integer IS NULL OR failure_reason = %(failure_reason)s)
    AND (dead_lettered_at, dead_letter_id) < (%(cursor_time)s::timestamptz, %(cursor_id)s)
  ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s
 """  # noqa: S608 - built from constants
@@ -64,9 +80,9 @@ SELECT l.dead_letter_id
 """  # noqa: S608 - built from constants
 
 
-def scan_by_cause(cause: str, reason: int | None, *, after: ScanCursor | None, limit: int) -> LetterBatch:
-    """Return the next open letters that have this cause or none. A `reason` of None matches any failure reason."""
-    return _scan(_BY_CAUSE_SQL, {"cause": cause, "reason": reason}, after, limit)
+def scan_by_scope(scope: PolicyScope, *, after: ScanCursor | None, limit: int) -> LetterBatch:
+    """Return the next open letters in a policy's scope. A letter without a cause matches every cause."""
+    return _scan(_BY_SCOPE_SQL, scope._asdict(), after, limit)
 
 
 def scan_by_group(group_id: UUID, *, after: ScanCursor | None, limit: int) -> LetterBatch:

@@ -13,7 +13,7 @@ from deadletters.core.sections import load_section
 from deadletters.models import RecoveryPolicy
 from deadletters.policies import apply, queries
 from deadletters.policies.decisions import Decision, decide
-from deadletters.policies.queries import ScanCursor
+from deadletters.policies.queries import PolicyScope, ScanCursor
 from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0
@@ -52,24 +52,20 @@ class PolicyChange:
     before: RecoveryPolicy | None
     after: RecoveryPolicy | None
 
-    @property
-    def _keys(self) -> set[tuple[str, int | None]]:
-        return {(policy.cause, policy.failure_reason) for policy in (self.before, self.after) if policy}
-
     def get_policy_sets(
         self, policies: Sequence[RecoveryPolicy]
     ) -> tuple[Sequence[RecoveryPolicy], Sequence[RecoveryPolicy]]:
         """Return all policies before and after the change. `policies` may be from either side of it."""
-        unchanged = [policy for policy in policies if (policy.cause, policy.failure_reason) not in self._keys]
+        changed_ids = {policy.pk for policy in (self.before, self.after) if policy}
+        unchanged = [policy for policy in policies if policy.pk not in changed_ids]
         return [*unchanged, *filter(None, [self.before])], [*unchanged, *filter(None, [self.after])]
 
-    def get_scopes(self) -> Sequence[tuple[str, int | None]]:
-        """Return the non-overlapping (cause, reason) pairs that the change affects. A rename affects none."""
+    def get_scopes(self) -> Sequence[PolicyScope]:
+        """Return the policy's scopes before and after the change, which may overlap. A rename affects none."""
         before, after = (policy and model_to_dict(policy, exclude=["name"]) for policy in (self.before, self.after))
         if before == after:
             return []
-        keys = sorted(self._keys, key=str)
-        return [(cause, reason) for cause, reason in keys if reason is None or (cause, None) not in keys]
+        return list(dict.fromkeys(PolicyScope.of(policy) for policy in (self.before, self.after) if policy))
 
 
 @dataclass(kw_only=True)
@@ -110,26 +106,29 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
     before, after = change.get_policy_sets(list(RecoveryPolicy.objects.all()))
     now = database_now()
     simulation = Simulation()
+    seen: set[UUID] = set()
 
-    def load_batch(cause: str, reason: int | None, cursor: ScanCursor | None) -> tuple[Effects, ScanCursor | None]:
-        batch = queries.scan_by_cause(cause, reason, after=cursor, limit=BATCH_ROWS)
-        old = decide(batch.ids, now=now, policies=before)
-        new = decide(batch.ids, now=now, policies=after, reschedule=True)
+    def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Effects, ScanCursor | None]:
+        batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
+        ids = [letter_id for letter_id in batch.ids if letter_id not in seen]
+        old = decide(ids, now=now, policies=before)
+        new = decide(ids, now=now, policies=after, reschedule=True)
         return {pk: _get_effect(old[pk].decision, new[pk].decision) for pk in old if pk in new}, batch.cursor
 
-    for cause, reason in change.get_scopes():
+    for scope in change.get_scopes():
         cursor: ScanCursor | None = None
         while True:
             remaining = deadline - time.monotonic()
             if remaining <= 0 or sum(simulation.counts.values()) >= MAX_COUNTED:
                 return simulation
-            batch = load_section("policy simulation", partial(load_batch, cause, reason, cursor), seconds=remaining)
+            batch = load_section("policy simulation", partial(load_batch, scope, cursor), seconds=remaining)
             if batch.value is None:
                 return simulation
             effects, cursor = batch.value
             if cursor is None:
                 break
-            simulation.scanned += len(effects)
+            seen.update(effects)
+            simulation.scanned = len(seen)
             for letter_id, effect in effects.items():
                 if effect:
                     simulation.letter_ids.setdefault(effect, []).append(letter_id)
@@ -139,8 +138,8 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
 
 def apply_change(change: PolicyChange) -> None:
     """Create the jobs that update existing letters. Call this in the transaction that saves the change."""
-    for cause, reason in change.get_scopes():
-        apply.enqueue_policy_update(cause, reason)
+    for scope in change.get_scopes():
+        apply.enqueue_policy_update(scope)
 
 
 def _get_effect(old: Decision, new: Decision) -> Effect | None:

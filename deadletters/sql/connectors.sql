@@ -113,8 +113,8 @@ BEGIN
                m.fingerprint, m.fingerprint_version, policy.due_at
           FROM messages m
           -- With this time in place, deadletters_apply_policies does not have to write most letters a second time.
-          LEFT JOIN LATERAL deadletters_evaluate_policy(m.dead_letter_id, 'imported', m.failure_reason, 0, p_now) policy
-            ON true
+          LEFT JOIN LATERAL deadletters_evaluate_policy(
+               m.dead_letter_id, p_connector, m.message_type, 'imported', m.failure_reason, 0, p_now) policy ON true
          WHERE m.is_new
     ), reopened AS (
         UPDATE wh_dead_letters l

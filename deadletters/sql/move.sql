@@ -123,7 +123,8 @@ BEGIN
            failure_detail jsonb, cause text, attempts integer, fingerprint text, fingerprint_version smallint)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
       -- With this time in place, deadletters_apply_policies does not have to write most letters a second time.
-      LEFT JOIN LATERAL deadletters_evaluate_policy(m.dead_letter_id, m.cause, m.failure_reason, 0, p_now) policy ON true
+      LEFT JOIN LATERAL deadletters_evaluate_policy(
+           m.dead_letter_id, '{{work}}', {{message_type}}, m.cause, m.failure_reason, 0, p_now) policy ON true
      WHERE m.is_new;
 END $$;
 

@@ -40,7 +40,7 @@ END $$;
 -- Returns the letters of p_failures that deadletters_apply_policies may have to change.
 --
 -- A new letter is inserted as open and with the end of its cooldown, which is usually right. New letters with the same
--- cause, reason and fingerprint get the same decision, so checking one of them is enough.
+-- source, type, cause, reason and fingerprint get the same decision, so checking one of them is enough.
 CREATE FUNCTION deadletters_find_undecided(p_failures jsonb, p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -50,10 +50,14 @@ BEGIN
                   FROM jsonb_to_recordset(p_failures) AS f(
                        dead_letter_id uuid, is_new boolean, cause text, failure_reason integer, fingerprint text,
                        fingerprint_version smallint)
-                 GROUP BY f.cause, f.failure_reason, f.fingerprint, f.fingerprint_version,
+                  LEFT JOIN LATERAL (
+                       SELECT l.source_table, l.message_type FROM wh_dead_letters l
+                        WHERE l.dead_letter_id = f.dead_letter_id AND f.is_new AND f.fingerprint IS NOT NULL
+                        LIMIT 1) l ON true
+                 GROUP BY l.source_table, l.message_type, f.cause, f.failure_reason, f.fingerprint, f.fingerprint_version,
                           CASE WHEN NOT f.is_new OR f.fingerprint IS NULL THEN f.dead_letter_id END) similar_letters
          WHERE CASE WHEN cardinality(similar_letters.ids) = 1 THEN true
-                    ELSE (SELECT d.decision NOT IN ('due', 'scheduled', 'manual')
+                    ELSE (SELECT d.decision NOT IN ('due', 'scheduled', 'manual', 'awaits_handler')
                             FROM deadletters_decide(similar_letters.ids[1:1], p_now) d) END);
 END $$;
 

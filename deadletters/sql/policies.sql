@@ -89,33 +89,78 @@ LANGUAGE sql STABLE AS $$
      LIMIT 1
 $$;
 
--- Returns what a letter's policy alone asks for, or no row if it has no automatic policy. Takes no locks.
+-- Returns true if a message type matches a policy's pattern, in which only * is special. '' matches every type.
+CREATE FUNCTION deadletters_matches_type(p_type text, p_pattern text) RETURNS boolean
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT p_pattern = '' OR starts_with(p_type, split_part(p_pattern, '*', 1))  -- Rejects most patterns cheaply.
+           AND p_type LIKE replace(replace(replace(replace(p_pattern, '\', '\\'), '%', '\%'), '_', '\_'), '*', '%')
+$$;
+
+-- Returns true if a letter's source is the one that a policy names. '' matches every source. A message that was
+-- rejected on receipt belongs to the inbox.
+CREATE FUNCTION deadletters_matches_source(p_source text, p_policy_source text) RETURNS boolean
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT p_policy_source = '' OR p_policy_source = CASE p_source WHEN 'broker' THEN 'wh_inbox' ELSE p_source END
+$$;
+
+-- Returns a letter's policy and what that policy alone asks for, or no row if no policy matches. Takes no locks.
 --
--- The policy for the cause and reason takes precedence over the policy for the cause alone. A missing cause is inferred
--- from the reason. The cooldown doubles with each of the p_attempts earlier recoveries, up to one day. It is then scaled
--- to 50-100% by the random end of the letter's id, so that every call computes the same time.
+-- Of the matching policies, the most specific applies: by message type, then source, then cause, then reason. An
+-- automatic policy overrides a manual one only from within its source and pattern, so that "shop.*" does not opt in
+-- what "*.charge" has opted out. A missing cause is inferred from the reason.
+--
+-- The cooldown doubles with each of the p_attempts earlier recoveries, up to one day. It is then scaled to 50-100% by
+-- the random end of the letter's id, so that every call computes the same time.
 --
 -- p_policies: rows to use instead of those in deadletters_recovery_policies, as a JSON array.
--- due_at: when the cooldown ends, or NULL if the recoveries are exhausted.
+-- is_opted_out: the policy is manual, and names a source or a message type.
+-- max_recoveries: NULL if the policy is manual.
+-- due_at: when the cooldown ends, or NULL if the policy is manual or the recoveries are exhausted.
 CREATE FUNCTION deadletters_evaluate_policy(
-    p_letter uuid, p_cause text, p_reason integer, p_attempts integer, p_failed_at timestamptz,
-    p_policies jsonb DEFAULT NULL
-) RETURNS TABLE (max_recoveries integer, exhausted_action text, due_at timestamptz) LANGUAGE sql STABLE AS $$
-    SELECT p.max_recoveries, p.exhausted_action,
-           CASE WHEN p_attempts < p.max_recoveries
+    p_letter uuid, p_source text, p_type text, p_cause text, p_reason integer, p_attempts integer,
+    p_failed_at timestamptz, p_policies jsonb DEFAULT NULL
+) RETURNS TABLE (
+    policy_id bigint, is_automatic boolean, is_opted_out boolean, max_recoveries integer, exhausted_action text,
+    due_at timestamptz
+) LANGUAGE sql STABLE AS $$
+    WITH matches AS MATERIALIZED (
+        SELECT * FROM (SELECT * FROM deadletters_recovery_policies WHERE p_policies IS NULL
+                       UNION ALL
+                       SELECT * FROM jsonb_populate_recordset(NULL::deadletters_recovery_policies, p_policies)
+                        WHERE p_policies IS NOT NULL) p
+         WHERE p.cause IN ('', coalesce(nullif(p_cause, ''), CASE p_reason WHEN {{FailureReason.LEASE_EXPIRED}}
+                                                             THEN 'worker_lost' ELSE 'attempts_exhausted' END))
+           AND (p.failure_reason = p_reason OR p.failure_reason IS NULL)
+           AND deadletters_matches_source(p_source, p.source) AND deadletters_matches_type(p_type, p.message_type)
+    )
+    SELECT p.id, p.is_automatic, NOT p.is_automatic AND (p.source <> '' OR p.message_type <> ''),
+           CASE WHEN p.is_automatic THEN p.max_recoveries END, p.exhausted_action,
+           CASE WHEN p.is_automatic AND p_attempts < p.max_recoveries
                 THEN p_failed_at + least(p.cooldown_seconds * 2::float8 ^ least(p_attempts, 60), 86400)
                      * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33) * interval '1 second'
            END
-      FROM (SELECT * FROM (SELECT * FROM deadletters_recovery_policies WHERE p_policies IS NULL
-                           UNION ALL
-                           SELECT * FROM jsonb_populate_recordset(NULL::deadletters_recovery_policies, p_policies)
-                            WHERE p_policies IS NOT NULL) p
-             WHERE p.cause = coalesce(nullif(p_cause, ''), CASE p_reason WHEN {{FailureReason.LEASE_EXPIRED}}
-                                                           THEN 'worker_lost' ELSE 'attempts_exhausted' END)
-               AND (p.failure_reason = p_reason OR p.failure_reason IS NULL)
-             ORDER BY p.failure_reason NULLS LAST LIMIT 1) p
-     WHERE p.is_automatic
+      FROM (SELECT * FROM matches p
+             WHERE NOT p.is_automatic OR NOT EXISTS (
+                   -- A pattern lies within another if, read as a type, it matches the other.
+                   SELECT FROM matches manual
+                    WHERE NOT manual.is_automatic AND NOT (deadletters_matches_source(p.source, manual.source)
+                          AND deadletters_matches_type(p.message_type, manual.message_type)))
+             ORDER BY length(replace(p.message_type, '*', '')) DESC, p.message_type <> p_type, p.source = '',
+                      p.cause = '', p.failure_reason IS NULL, p.is_automatic, p.id
+             LIMIT 1) p
 $$;
+
+-- Returns true if the policies let a letter be sent without an operator: its policy is automatic, or it had no handler
+-- and has not been opted out. Cooldowns, limits and deadletters_get_restriction are not checked. Takes no locks.
+CREATE FUNCTION deadletters_is_automatic(p_letter uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM wh_dead_letters l
+          LEFT JOIN LATERAL deadletters_evaluate_policy(
+               l.dead_letter_id, l.source_table, l.message_type, l.cause, l.failure_reason, 0, NULL) p ON true
+         WHERE l.dead_letter_id = p_letter AND (l.origin IS NULL OR l.cause = 'imported')
+           AND (p.is_automatic OR l.cause = 'no_handler' AND p.is_opted_out IS NOT TRUE));
+END $$;
 
 -- Decides what happens to each letter next, without changing it. Operators' decisions come before the policy.
 --
@@ -123,21 +168,23 @@ $$;
 -- p_policies: for a simulation; see deadletters_evaluate_policy. A simulation does not wait for a letter's group.
 --
 -- decision: a Decision (policies/decisions.py).
+-- policy_id: the letter's policy, even if that is manual.
 -- max_recoveries, is_exhausted: the limit of an automatic policy, and whether the letter has reached it.
 -- recovery_status, operator_disposition, held_by_group, next_recovery_at: the values that the letter should have.
 -- is_changed: the letter has other values. Takes no locks.
 CREATE FUNCTION deadletters_decide(
     p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (
-    dead_letter_id uuid, decision text, max_recoveries integer, is_exhausted boolean, recovery_status integer,
-    operator_disposition integer, held_by_group uuid, next_recovery_at timestamptz, is_changed boolean
+    dead_letter_id uuid, decision text, policy_id bigint, max_recoveries integer, is_exhausted boolean,
+    recovery_status integer, operator_disposition integer, held_by_group uuid, next_recovery_at timestamptz,
+    is_changed boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
     l record;
 BEGIN
     FOR l IN
         SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
-               d.occurrence_count, d.decided_at, d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
+               d.cause, d.occurrence_count, d.decided_at, d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
                d.error_fingerprint_version = deadletters_error_fingerprint_version()
                    AND d.fingerprint_checked_at IS NULL AS awaits_group,
                CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
@@ -146,13 +193,14 @@ BEGIN
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
          CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now) r
           LEFT JOIN LATERAL deadletters_evaluate_policy(
-               d.dead_letter_id, d.cause, d.failure_reason, d.recovery_attempts,
+               d.dead_letter_id, d.source_table, d.message_type, d.cause, d.failure_reason, d.recovery_attempts,
                -- The cooldown starts with the import, so that an old backlog is not sent back at once.
                greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz), p_policies) p
                -- An imported letter has another cause only if its redelivery failed. An operator must look at that.
                ON d.origin IS NULL OR d.cause = 'imported'
     LOOP
         dead_letter_id := l.dead_letter_id;
+        policy_id := l.policy_id;
         max_recoveries := l.max_recoveries;
         is_exhausted := l.max_recoveries IS NOT NULL AND l.due_at IS NULL;
         recovery_status := l.recovery_status;
@@ -180,6 +228,7 @@ BEGIN
             WHEN NOT l.can_be_sent THEN 'unsupported'
             WHEN l.restriction = 'has_warnings' THEN l.restriction
             WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
+            WHEN l.max_recoveries IS NULL AND l.cause = 'no_handler' AND l.is_opted_out IS NOT TRUE THEN 'awaits_handler'
             WHEN l.max_recoveries IS NULL THEN 'manual'
             WHEN l.restriction IS NOT NULL THEN l.restriction
             -- A fingerprint that was computed in SQL is about to be replaced. The final group may be held or muted.

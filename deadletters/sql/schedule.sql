@@ -12,7 +12,8 @@ LANGUAGE sql AS $$
 $$;
 
 -- Locks and returns the oldest p_limit open letters that had no handler and now have one. Skips locked letters, letters
--- that are already scheduled, and letters that are held, muted or waiting for a build, themselves or through their group.
+-- that are already scheduled or that a policy has opted out, and letters that are held, muted or waiting for a build,
+-- themselves or through their group.
 --
 -- p_worker_timeout: the heartbeat age up to which a worker is live.
 -- p_max_recoveries: the limit on a letter's automatic recoveries.
@@ -41,6 +42,7 @@ CREATE FUNCTION deadletters_lock_newly_handled(
        AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
        AND l.next_recovery_at IS NULL AND l.recovery_attempts < p_max_recoveries
        AND (SELECT r.restriction FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
+       AND deadletters_is_automatic(l.dead_letter_id)
      ORDER BY l.dead_lettered_at, l.dead_letter_id
      LIMIT p_limit FOR UPDATE OF l SKIP LOCKED
 $$;

@@ -9,7 +9,6 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.models import DeadLetter, Disposition, ItemState, RecoveryItem, RecoveryStatus, RunState
 from deadletters.policies.decisions import Decision, decide
 from deadletters.recovery import missing_handlers, scheduler
-from queues.core.outcomes import Cause
 
 
 class RetryState(TextChoices):
@@ -71,7 +70,7 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
         state = RetryState.IN_RUN
     elif row.decision is Decision.HAS_WARNINGS:
         state = RetryState.HAS_WARNINGS
-    elif row.decision is Decision.MANUAL and letter.cause == Cause.NO_HANDLER:
+    elif row.decision is Decision.AWAITS_HANDLER:
         has_retries = letter.recovery_attempts < missing_handlers.MAX_RECOVERIES
         state = RetryState.AWAITS_HANDLER if has_retries else RetryState.EXHAUSTED
     elif row.is_exhausted and letter.operator_disposition == Disposition.NONE and row.decision != Decision.GROUP_HELD:

@@ -13,6 +13,7 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
 from deadletters.policies import apply, queries
 from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.queries import PolicyScope
 from tests.support.factories import create_letter
 from tests.support.html import select
 from tests.support.locking import run_concurrently
@@ -275,7 +276,9 @@ def test_batched_scan_handles_equal_timestamps():
     letters = {create_letter(dead_lettered_at=timestamp).pk for _ in range(5)}
     scanned, last = [], None
 
-    while (batch := queries.scan_by_cause("attempts_exhausted", None, after=last, limit=2)).cursor is not None:
+    while (
+        batch := queries.scan_by_scope(PolicyScope(cause="attempts_exhausted"), after=last, limit=2)
+    ).cursor is not None:
         scanned += batch.ids
         last = batch.cursor
 
@@ -300,7 +303,7 @@ def test_policy_update_is_idempotent(sql):
     )
 
     for _ in range(2):
-        apply.enqueue_policy_update("attempts_exhausted", None)
+        apply.enqueue_policy_update(PolicyScope(cause="attempts_exhausted"))
         apply.process_updates(seconds=60)
         versions = list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
 
@@ -325,7 +328,7 @@ def test_released_letter_is_scheduled_if_recoveries_remain(operator, fields, is_
     )
 
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes=RELEASE)
-    apply.enqueue_policy_update(letter.cause, None)
+    apply.enqueue_policy_update(PolicyScope(cause=letter.cause))
     apply.process_updates(seconds=60)
 
     assert get_state(letter) == OPEN

@@ -14,6 +14,7 @@ from deadletters.groups.services import change_group
 from deadletters.letters import services, store
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun, RecoveryStatus
 from deadletters.policies import apply
+from deadletters.policies.queries import PolicyScope
 from queues.core.dead_letters import FailedMessage, RejectedMessage
 from queues.core.outcomes import Cause, FailureReason
 from queues.models import InboxMessage
@@ -142,7 +143,7 @@ def test_new_letter_of_a_restricted_group_is_neither_given_up_nor_sent(fail, rec
     create_letter_by(fail)
     change_only_group(operator, MUTES.get(restriction, HOLD))
     set_policies(recoveries)
-    apply.enqueue_policy_update(DeadLetter.objects.get().cause, None)
+    apply.enqueue_policy_update(PolicyScope(cause=DeadLetter.objects.get().cause))
 
     fail(uuid4())
     assert RecoveryStatus.PERMANENTLY_FAILED not in get_statuses()
@@ -255,7 +256,7 @@ def test_cooldown_of_an_imported_letter_counts_from_its_import(event, operator):
         for action in ("hold", "release"):
             services.change_letter(dead_letter_id=letter.pk, user=operator, action=action)
     else:
-        apply.enqueue_policy_update("imported", None)
+        apply.enqueue_policy_update(PolicyScope(cause="imported"))
         apply.process_updates(seconds=60)
 
     assert DeadLetter.objects.get().next_recovery_at >= started_at + timedelta(minutes=30)

@@ -36,6 +36,7 @@ def decide_letter(*, reschedule=False, **fields):
         ({"failure_reason": FailureReason.VALIDATION_ERROR}, "held", None),
         ({"failure_reason": 77}, "due", EARLIER),
         ({"cause": "of_the_future"}, "manual", None),
+        ({"cause": "no_handler"}, "awaits_handler", None),
         ({"cause": None}, "due", EARLIER),
         ({"cause": None, "failure_reason": FailureReason.LEASE_EXPIRED}, "manual", None),
         ({"source_table": "elsewhere"}, "unsupported", None),
@@ -56,7 +57,7 @@ def test_decision(fields, decision, next_check):
 
 
 def test_only_exhausted_attempts_are_recovered_by_default():
-    automatic = {cause for cause in Cause if decide_letter(cause=cause).decision is not Decision.MANUAL}
+    automatic = {cause for cause in Cause if decide_letter(cause=cause).max_recoveries is not None}
 
     assert automatic == {Cause.ATTEMPTS_EXHAUSTED}
 
