@@ -1,31 +1,56 @@
-"""Report this process in `wh_service_instances`, and read what other workers have reported.
+"""Report workers and their processes in `wh_service_instances`, and read what other workers have reported.
 
-The row's metadata is a JSON object:
+Each process that drains has a row. A Celery worker also has a row of its own, which its main process renews even while
+the pool is idle, busy or being replaced. A row's metadata is a JSON object:
 
 - `generation`: the deployed build.
 - `types`: the message types that the process handles.
 - `perspectives`: the event types that it applies, by perspective.
 - `draining`: the source that it is working on, or null.
 - `message`: a message that has been running for over a second (`id`, `type`, `attempt`, `started_at`), or null.
-- `ticked_at`: when it last polled for messages.
+- `worker`: only for a pool process, the id of its Celery worker.
+- `is_stopped`: it is known to have exited.
+
+The row of a Celery worker has these in place of `draining`:
+
+- `name`: its node name.
+- `celery_queues`: those of CELERY_QUEUES that it consumes.
+- `drains`: whether one of those queues delivers messages. Otherwise it reports no handlers.
+- `is_busy`: every pool process has a task.
+- `has_broker`: it is connected to the broker.
 """
 
 import os
 import socket
+import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
+from typing import Any
 from uuid import UUID
 
+import structlog
+from celery.signals import worker_init, worker_ready, worker_shutdown
+from celery.worker import state
+from django.db import Error, connection
+from django.db.models import Q
 from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
 
 from queues.conf import conf
+from queues.core.redaction import mask_text
 from queues.core.registry import registry
+from queues.core.sources import SHORT_NAMES
 from queues.models import ServiceInstance
 from queues.store import workers
 from queues.store.workers import Build, RunningMessage
+
+log = structlog.get_logger(__name__)
+
+STOP_SECONDS = 5
+"""How long a stopping Celery worker waits for the database to record that."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,20 +70,97 @@ def get_instance() -> Instance:
 os.register_at_fork(after_in_child=get_instance.cache_clear)
 
 
+class CeleryWorker(threading.Thread):
+    """Sends the heartbeats of a Celery worker from its main process. Pool processes inherit `current`."""
+
+    current: "CeleryWorker | None" = None
+
+    def __init__(self, controller: Any) -> None:
+        super().__init__(name="queues-heartbeat", daemon=True)
+        self.id = uuid7()
+        self.controller = controller
+        self.stopping = threading.Event()
+
+    def run(self) -> None:
+        seconds = 0.0
+        while not self.stopping.wait(seconds):
+            seconds = conf().instance_timeout_seconds / 3
+            try:
+                self.beat()
+            except Exception as error:
+                log.warning("heartbeat_failed", error=mask_text(str(error)))
+            finally:
+                connection.close()  # Pool processes are forked from this one and must not keep the connection open.
+        with suppress(Error):
+            if self.get_queues():
+                workers.mark_stopped(self.id)
+        connection.close()
+
+    def get_queues(self) -> set[str]:
+        return set(self.controller.app.amqp.queues.consume_from) & set(conf().get_celery_queues())
+
+    def beat(self) -> None:
+        if not (queues := self.get_queues()):  # One of the host project's other workers.
+            return
+        drains = any(conf().get_celery_queue(role) in queues for role in SHORT_NAMES.values())
+        metadata = {
+            **(_describe_handlers() if drains else {}),
+            "name": self.controller.hostname,
+            "celery_queues": sorted(queues),
+            "drains": drains,
+            "is_busy": len(state.reserved_requests) >= self.controller.pool.num_processes,
+            "has_broker": self.controller.consumer.connection is not None,
+        }
+        _save(self.id, metadata)
+
+
+@worker_init.connect
+def identify_celery_worker(sender: Any, **_: Any) -> None:
+    CeleryWorker.current = CeleryWorker(sender)
+
+
+@worker_ready.connect
+def start_celery_heartbeats(**_: Any) -> None:
+    if CeleryWorker.current:
+        CeleryWorker.current.start()
+
+
+@worker_shutdown.connect
+def stop_celery_heartbeats(**_: Any) -> None:
+    worker, CeleryWorker.current = CeleryWorker.current, None
+    if worker and worker.is_alive():
+        worker.stopping.set()
+        worker.join(STOP_SECONDS)
+
+
 def beat(*, draining: str | None = None, running: RunningMessage | None = None) -> None:
     """Report that this process is alive, which handlers it has, and what it is doing."""
-    instance = get_instance()
+    metadata = {**_describe_handlers(), "draining": draining}
+    if CeleryWorker.current:
+        metadata["worker"] = str(CeleryWorker.current.id)
+    _save(get_instance().id, metadata, running)
+
+
+def report_exit() -> None:
+    """Report that this process is about to exit, so that it is not counted beside its replacement."""
+    with suppress(Error):
+        workers.mark_stopped(get_instance().id)
+
+
+def _describe_handlers() -> dict[str, Any]:
+    return {
+        "types": registry.types(),
+        "perspectives": {projection.perspective: projection.event_types for projection in registry.projections()},
+    }
+
+
+def _save(instance_id: UUID, metadata: dict[str, Any], running: RunningMessage | None = None) -> None:
     workers.save_heartbeat(
-        instance_id=instance.id,
+        instance_id=instance_id,
         service=conf().service,
         host=socket.gethostname()[:200],
-        process_id=instance.process_id,
-        metadata={
-            "generation": conf().generation,
-            "types": registry.types(),
-            "perspectives": {projection.perspective: projection.event_types for projection in registry.projections()},
-            "draining": draining,
-        },
+        process_id=os.getpid(),
+        metadata={**metadata, "generation": conf().generation, "is_stopped": False},
         running=running,
     )
 
@@ -79,5 +181,6 @@ def get_live_builds() -> Sequence[Build]:
 
 
 def delete_stale() -> None:
-    """Delete the rows of processes that have not been seen for a day."""
-    ServiceInstance.objects.filter(last_heartbeat_at__lt=Now() - timedelta(days=1)).delete()
+    """Delete the rows of workers that have not been seen for a day, and of pool processes after an hour."""
+    is_old_process = Q(metadata__has_key="worker", last_heartbeat_at__lt=Now() - timedelta(hours=1))
+    ServiceInstance.objects.filter(is_old_process | Q(last_heartbeat_at__lt=Now() - timedelta(days=1))).delete()

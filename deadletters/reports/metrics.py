@@ -5,7 +5,7 @@ Label values come from fixed sets and the names of sources, never from messages,
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from django.db.models import Count
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -18,7 +18,6 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
 from deadletters.operations.queries.depth import get_depth
-from queues.conf import conf as queues_conf
 from queues.core.sources import SHORT_NAMES
 from queues.models import Destination, ServiceInstance
 from queues.store.controls import database_now
@@ -88,9 +87,8 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
         messages.add_metric([name, "dead_lettered"], counters.dead_lettered)
     yield from (depth, wait, messages)
 
-    live_since = now - timedelta(seconds=queues_conf().instance_timeout_seconds)
-    workers = ServiceInstance.objects.filter(last_heartbeat_at__gt=live_since).count()
-    yield GaugeMetricFamily("deadletters_workers", "Worker processes with a recent heartbeat.", workers)
+    workers = ServiceInstance.objects.workers().live().count()
+    yield GaugeMetricFamily("deadletters_workers", "Live workers, whatever their number of processes.", workers)
     unreachable = Destination.objects.exclude(state="closed").count()
     yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
 

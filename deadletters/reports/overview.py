@@ -35,7 +35,6 @@ from deadletters.recovery.queries import replays, runs
 from deadletters.reports import subjects
 from deadletters.reports.sources import get_sources
 from queues import heartbeat
-from queues.conf import conf as queues_conf
 from queues.models import ServiceInstance
 
 TOP_GROUPS = 8
@@ -72,7 +71,7 @@ class Summary:
         completed: Recoveries with a known result, among the newest `RECOVERY_SAMPLE_SIZE` within `RECOVERY_PERIOD`.
         recovered: How many of those succeeded.
         is_rate_sampled: The sample size was reached, so the rate covers only part of the period.
-        workers: Workers whose last heartbeat is within INSTANCE_TIMEOUT_SECONDS.
+        workers: The number of live workers.
         last_heartbeat_at: The newest heartbeat of any worker.
         has_own_workers: The workers are those of the source, rather than those of the dashboard's queues.
         sources_with_problems: The number of sources about which the Sources page warns.
@@ -127,7 +126,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     if own:
         workers: dict[str, Any] = {"alive": own.live, "newest": own.last_seen_at}
     else:
-        alive = Q(last_heartbeat_at__gt=now - timedelta(seconds=queues_conf().instance_timeout_seconds))
+        alive = Q(pk__in=ServiceInstance.objects.workers().live())
         workers = ServiceInstance.objects.aggregate(alive=Count("pk", filter=alive), newest=Max("last_heartbeat_at"))
     return Summary(
         open=by_status[RecoveryStatus.PENDING],

@@ -31,7 +31,7 @@ def recover_crashed_drains() -> None:
     for instance_id, directory in iter_abandoned(conf().journal_dir):
         try:
             recover_journal(directory)
-            workers.mark_idle(instance_id)
+            workers.mark_stopped(instance_id)
         except Exception:
             log.exception("crash_recovery_failed", journal=directory.name)
             if time.time() - directory.stat().st_mtime > MAX_JOURNAL_AGE_SECONDS:

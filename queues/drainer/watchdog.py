@@ -9,6 +9,7 @@ from typing import NoReturn
 
 import structlog
 
+from queues import heartbeat
 from queues.conf import conf
 from queues.drainer import dispatch
 from queues.drainer.claim import Claim
@@ -47,6 +48,7 @@ def exit_process(overdue: list[tuple[Claim, Delivery]], journal_directory: Path,
                 claim.journal.set_state(delivery.index, State.TIMED_OUT)
         # The next drain on this host would do the same, but a container may be restarted without its files.
         recover_journal(journal_directory)
+        heartbeat.report_exit()
     finally:
         os._exit(os.EX_TEMPFAIL)
 

@@ -1,8 +1,13 @@
 """The delivery log, deduplication ids and worker heartbeats."""
 
+from datetime import timedelta
+from typing import Self
+
 from django.db import models
+from django.db.models import Q
 from django.db.models.functions import Now
 
+from queues.conf import conf
 from queues.models.fields import timestamps_in_range
 
 
@@ -54,8 +59,19 @@ class SeenMessage(models.Model):
         ]
 
 
+class ServiceInstanceQuerySet(models.QuerySet["ServiceInstance"]):
+    def workers(self) -> Self:
+        """Return the Celery workers and the `queues drain` processes, but not the processes of a worker's pool."""
+        return self.filter(Q(metadata__isnull=True) | ~Q(metadata__has_key="worker"))
+
+    def live(self) -> Self:
+        """Return the rows with a heartbeat within INSTANCE_TIMEOUT_SECONDS, unless they are known to have exited."""
+        recent = self.filter(last_heartbeat_at__gt=Now() - timedelta(seconds=conf().instance_timeout_seconds))
+        return recent.filter(Q(metadata__isnull=True) | ~Q(metadata__contains={"is_stopped": True}))
+
+
 class ServiceInstance(models.Model):
-    """A worker process. `metadata` contains its generation (build), handled types and current activity."""
+    """A worker or one of its processes. `queues.heartbeat` documents the `metadata`."""
 
     instance_id = models.UUIDField(primary_key=True)
     service_name = models.TextField()
@@ -64,6 +80,8 @@ class ServiceInstance(models.Model):
     started_at = models.DateTimeField(db_default=Now())
     last_heartbeat_at = models.DateTimeField(db_default=Now())
     metadata = models.JSONField(null=True)
+
+    objects = ServiceInstanceQuerySet.as_manager()
 
     class Meta:
         db_table = "wh_service_instances"

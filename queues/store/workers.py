@@ -21,7 +21,6 @@ class RunningMessage(NamedTuple):
 _SAVE_HEARTBEAT = """
 INSERT INTO wh_service_instances AS i (instance_id, service_name, host_name, process_id, metadata)
 VALUES (%s, %s, %s, %s, %s::jsonb || jsonb_build_object(
-    'ticked_at', clock_timestamp(),
     'message', %s::jsonb || jsonb_build_object('started_at', clock_timestamp() - %s * interval '1 second')))
 ON CONFLICT (instance_id) DO UPDATE
    SET last_heartbeat_at = clock_timestamp(), metadata = coalesce(i.metadata, '{}') || excluded.metadata
@@ -48,12 +47,12 @@ def save_heartbeat(
         )
 
 
-def mark_idle(instance_id: UUID) -> None:
-    """Record that a crashed process is no longer running anything, without renewing its heartbeat."""
+def mark_stopped(instance_id: UUID) -> None:
+    """Record that a process or worker has exited, without renewing its heartbeat."""
     with connection.cursor() as cursor:
         cursor.execute(
             "UPDATE wh_service_instances SET metadata = metadata || %s::jsonb WHERE instance_id = %s",
-            [json.dumps({"draining": None, "message": None}), instance_id],
+            [json.dumps({"draining": None, "message": None, "is_stopped": True}), instance_id],
         )
 
 
@@ -72,6 +71,7 @@ WITH live AS MATERIALIZED (
     SELECT service_name AS service, metadata, metadata ->> 'generation' AS name
       FROM wh_service_instances
      WHERE last_heartbeat_at > clock_timestamp() - %s * interval '1 second'
+       AND metadata -> 'drains' IS DISTINCT FROM 'false'
 ), handled AS (
     SELECT l.service, l.name, t.type, NULL AS perspective FROM live l
      CROSS JOIN LATERAL jsonb_array_elements_text(l.metadata -> 'types') AS t(type)

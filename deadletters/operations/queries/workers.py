@@ -1,19 +1,19 @@
 """Queries for worker processes and their heartbeats."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 from django.db import connection
-from django.db.models import Q, QuerySet
-from django.db.models.functions import Now
+from django.db.models import Q
 
-from queues.conf import conf
 from queues.models import ServiceInstance
 
 MAX_WORKERS = 200
+MAX_PROCESSES = 1_000
 MAX_NAMES = 500
 SCAN_LIMIT = 5_000
 """Due messages examined per source when looking for unhandled lanes."""
@@ -31,7 +31,7 @@ class RunningMessage:
 
 @dataclass(frozen=True, kw_only=True)
 class Worker:
-    """A worker process. `is_alive` is True if its last heartbeat is within INSTANCE_TIMEOUT_SECONDS."""
+    """A worker or one of its processes. Only a Celery worker has a `name`, `celery_queues` and `pool`."""
 
     instance_id: UUID
     service: str
@@ -40,22 +40,35 @@ class Worker:
     started_at: datetime
     heartbeat_at: datetime
     is_alive: bool
+    is_stopped: bool
+    is_busy: bool
+    name: str
+    celery_queues: Sequence[str]
     generation: str
     draining: str
     running: RunningMessage | None
-    polled_at: datetime | None
     types: Sequence[str]
     perspectives: Sequence[str]
+    pool: Sequence["Worker"]
+    """The pool processes that are draining."""
+
+    @property
+    def draining_processes(self) -> Sequence["Worker"]:
+        return [self] if self.draining or self.running else self.pool
 
 
 def get_workers() -> Sequence[Worker]:
-    """Return the workers, most recent heartbeat first."""
-    instances = _get_instances().order_by("-last_heartbeat_at", "instance_id")[:MAX_WORKERS]
-    return [_build_worker(instance) for instance in instances]
+    """Return the workers: live ones first, and then by their most recent heartbeat."""
+    pools = defaultdict(list)
+    draining = _get_instances().live().filter(metadata__has_key="worker").exclude(metadata__draining=None)
+    for process in draining.order_by("process_id")[:MAX_PROCESSES]:
+        pools[process.metadata["worker"]].append(_build_worker(process))
+    instances = _get_instances().workers().order_by("-is_alive", "-last_heartbeat_at", "instance_id")[:MAX_WORKERS]
+    return [_build_worker(instance, pools[str(instance.pk)]) for instance in instances]
 
 
 def get_workers_by_id(ids: Iterable[UUID]) -> Mapping[UUID, Worker]:
-    """Return the given workers by id, omitting those whose record has been cleaned up."""
+    """Return the given processes by id, omitting those whose record has been cleaned up."""
     return {instance.pk: _build_worker(instance) for instance in _get_instances().filter(pk__in=set(ids))}
 
 
@@ -88,12 +101,11 @@ SELECT ARRAY(SELECT DISTINCT i.message_type
 """
 
 
-def _get_instances() -> QuerySet[Any]:
-    timeout = timedelta(seconds=conf().instance_timeout_seconds)
-    return ServiceInstance.objects.annotate(is_alive=Q(last_heartbeat_at__gt=Now() - timeout))
+def _get_instances() -> Any:
+    return ServiceInstance.objects.annotate(is_alive=Q(pk__in=ServiceInstance.objects.live()))
 
 
-def _build_worker(instance: Any) -> Worker:
+def _build_worker(instance: Any, pool: Sequence[Worker] = ()) -> Worker:
     """Read a row's metadata, which `queues.heartbeat` documents."""
     metadata, running = instance.metadata or {}, None
     if message := metadata.get("message"):
@@ -111,10 +123,14 @@ def _build_worker(instance: Any) -> Worker:
         started_at=instance.started_at,
         heartbeat_at=instance.last_heartbeat_at,
         is_alive=instance.is_alive,
+        is_stopped=metadata.get("is_stopped", False),
+        is_busy=metadata.get("is_busy", False),
+        name=metadata.get("name", ""),
+        celery_queues=metadata.get("celery_queues", []),
         generation=metadata.get("generation") or "",
         draining=metadata.get("draining") or "",
         running=running,
-        polled_at=datetime.fromisoformat(metadata["ticked_at"]) if "ticked_at" in metadata else None,
         types=metadata.get("types", []),
         perspectives=list(metadata.get("perspectives", {})),
+        pool=pool,
     )

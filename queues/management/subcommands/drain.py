@@ -10,6 +10,7 @@ import structlog
 from django.core.management.base import BaseCommand
 from django.db import Error, connection
 
+from queues import heartbeat
 from queues.conf import conf
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import SHORT_NAMES
@@ -70,6 +71,7 @@ class Command(BaseCommand):
                     break
                 stop.wait(conf().poll_interval_seconds)
         finally:
+            heartbeat.report_exit()
             close_threads()
             close_all()
             for number, handler in previous_handlers.items():

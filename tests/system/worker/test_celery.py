@@ -22,6 +22,13 @@ with transaction.atomic():
 call_command("dead_letters", "recover", *letters, "--canary=0", "--rate={rate}", "--yes")
 """
 
+ASSERT_ONE_WORKER = """
+from queues.models import ServiceInstance
+workers = ServiceInstance.objects.workers().live()
+worker = workers.get(process_id={process_id}, metadata__has_broker=True, metadata__celery_queues__contains="recovery")
+assert not workers.filter(started_at__gt=worker.started_at, metadata__has_key="draining").exists()
+"""
+
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory):
@@ -147,6 +154,7 @@ def test_process_with_an_overdue_sync_handler_is_replaced(cluster):
     assert "TimeLimitExceeded" in cluster.wait_for_dead_letter(overdue)[1]
     cluster.assert_handled_once([later])
     assert cluster.get_effects([overdue]) == []
+    cluster.run_python(ASSERT_ONE_WORKER.format(process_id=cluster.worker.pid))
 
 
 @pytest.mark.slow
@@ -227,6 +235,8 @@ def test_warm_shutdown_finishes_the_running_message_and_releases_the_rest(cluste
         cluster.gate.touch()
 
         assert cluster.worker.wait(TIMEOUT) == 0
+        query = "SELECT metadata -> 'is_stopped' FROM wh_service_instances WHERE metadata ? 'name' AND process_id = %s"
+        assert cluster.execute(query, cluster.worker.pid) == [(True,)]
         assert cluster.get_effects(payloads) == [running]
         assert cluster.get_queued(waiting) == [(0, None)] * 4
         assert cluster.execute("SELECT * FROM wh_streams WHERE lease_token IS NOT NULL") == []

@@ -65,6 +65,7 @@ def test_overdue_sync_handler_lets_other_handlers_finish_before_the_process_exit
 
     assert "TimeLimitExceeded" in DeadLetter.objects.get().error_text
     assert shop.effects() == ["slow"]
+    assert not ServiceInstance.objects.live().exists()
 
 
 @pytest.mark.slow

@@ -269,6 +269,22 @@ def test_workers_show_their_health_build_and_current_message(page):
     assert "by.Hand" in get_text(response, "#unhandled")
 
 
+def test_celery_worker_is_listed_and_counted_once_with_the_activity_of_its_pool(page):
+    worker = create_worker(metadata={"name": "celery@a", "celery_queues": ["inbox"]})
+    running = {"id": str(uuid4()), "type": "shop.PlaceOrder", "attempt": 3, "started_at": from_now().isoformat()}
+    create_worker(metadata={"worker": str(worker.pk), "draining": "wh_inbox", "message": running})
+    for _ in range(3):
+        create_worker(metadata={"worker": str(worker.pk), "draining": None})
+    create_worker(metadata={"name": "celery@b", "is_stopped": True})
+
+    alive, stopped = select(page.get("/queues/workers/"), "#workers tbody tr")
+
+    assert all(text in get_text(alive) for text in ("celery@a", "shop.PlaceOrder"))
+    assert not select(stopped, ".health-good")
+    assert get_text(page.get("/"), "#figure-workers .figure") == "1"
+    assert b"\ndeadletters_workers 1.0" in page.get("/metrics").content
+
+
 def test_build_links_to_its_replays(page):
     for build in ("build-1", "build-2 & more"):
         Generation.objects.create(service="shop", build=build)

@@ -4,6 +4,7 @@ import threading
 from datetime import timedelta
 
 import pytest
+from django.core.management import call_command
 from django.db.models.functions import Now
 
 from queues import heartbeat
@@ -21,7 +22,6 @@ def test_idle_drain_reports_its_build_and_types(inbox):
     metadata = ServiceInstance.objects.get(pk=heartbeat.get_instance().id).metadata
     assert (metadata["generation"], metadata["draining"], metadata["message"]) == (conf().generation, None, None)
     assert TYPE in metadata["types"]
-    assert metadata["ticked_at"]
 
 
 @pytest.mark.slow
@@ -53,3 +53,30 @@ def test_live_builds_combine_their_workers():
     builds = {build.name: (build.types, build.perspectives) for build in heartbeat.get_live_builds()}
 
     assert builds == {"2": (["A", "B", "C"], ["totals"]), "1": ([], [])}
+
+
+@pytest.mark.django_db
+def test_worker_that_only_runs_periodic_work_is_not_a_live_build():
+    report_worker("shop", generation="2", drains=False)
+
+    assert not heartbeat.get_live_builds()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_drain_command_does_not_count_after_it_exits(inbox):
+    call_command("queues", "drain", "all", "--until-empty")
+    assert (ServiceInstance.objects.workers().count(), ServiceInstance.objects.live().count()) == (1, 0)
+
+    drain_threaded()
+    assert ServiceInstance.objects.workers().live().count() == 1
+
+
+@pytest.mark.django_db
+def test_pool_processes_are_forgotten_before_their_worker():
+    worker = report_worker("shop")
+    report_worker("shop", worker=str(worker))
+    ServiceInstance.objects.update(last_heartbeat_at=Now() - timedelta(hours=2))
+
+    heartbeat.delete_stale()
+
+    assert ServiceInstance.objects.get().pk == worker
