@@ -15,7 +15,7 @@ def wake_dispatcher() -> None:
 
 
 def wake_dispatcher_after(seconds: float) -> None:
-    """Wake the dispatcher after a delay, for example when a run's rate limit allows the next batch."""
+    """Wake the dispatcher after a delay, for example when a run's rate limit allows more letters."""
     wakeups.send_on_commit(replace(DISPATCHER, delay_seconds=seconds))
 
 

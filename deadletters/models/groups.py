@@ -67,6 +67,7 @@ class FailureGroup(models.Model):
     muted_until = models.DateTimeField(null=True, blank=True)
     muted_until_generation = models.TextField(null=True, blank=True)
     muted_until_count = models.IntegerField(null=True, blank=True)
+    muted_at = models.DateTimeField(null=True, editable=False)  # A manual run yields to a mute that is newer than it.
     ticket = models.TextField(null=True, blank=True)
     runbook = models.TextField(null=True, blank=True)
     fixed_in_generation = models.TextField(null=True, blank=True)

@@ -49,6 +49,7 @@ class ItemReason(models.TextChoices):
     PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
     NO_RECEIPT = "no_receipt", _("the message was redelivered, but its consumer sent no receipt")
+    WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")
 
     # Runs with a JSON Patch.
     PATCH_PATH_MISSING = "patch_path_missing", _("the path of patch operation %(number)s does not exist")

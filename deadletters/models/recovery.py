@@ -132,10 +132,11 @@ class RecoveryRun(models.Model):
 
     Attributes:
         scope: The requested filter or list of letter ids. `scope_label` describes it.
-        plan: Canary size, batch growth, rate limit, stop rule and timing. See `deadletters.recovery.plan`.
+        plan: Canary size, window growth, rate limit, stop rule and timing. See `deadletters.recovery.plan`.
         patch: A JSON Patch that is applied to each letter as it is sent, and cleared when the run ends. Stored as
             text to keep numbers exact.
-        batch: The current batch, counted from 0.
+        confirmed_at: When a user started the run. `starts_at` can be later.
+        restarted_at: If set, the window and the stop rule count only the items that were sent since then.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
             that its user may recover. The snapshot narrows them to those of its letters.
@@ -162,6 +163,7 @@ class RecoveryRun(models.Model):
     actor_id = models.TextField(db_default="")
     reason = models.TextField(db_default="")
     created_at = models.DateTimeField(db_default=Now())
+    confirmed_at = models.DateTimeField(null=True)
     starts_at = models.DateTimeField(null=True)
     snapshot_at = models.DateTimeField(null=True)
     snapshot_size = models.IntegerField(null=True)
@@ -171,7 +173,8 @@ class RecoveryRun(models.Model):
     warned_count = models.IntegerField(db_default=0)
     started_at = models.DateTimeField(null=True)
     finished_at = models.DateTimeField(null=True)
-    batch = models.IntegerField(db_default=0)
+    has_passed_canary = models.BooleanField(db_default=False)
+    restarted_at = models.DateTimeField(null=True)
     rate_tokens = models.FloatField(db_default=0)
     rate_refilled_at = models.DateTimeField(null=True)
     stop_reason = models.TextField(db_default="")  # A StopReason code.
@@ -284,7 +287,7 @@ class RecoveryItem(models.Model):
 
     Attributes:
         position: The order in which the items are sent, after the canaries.
-        is_canary: The letter is in the trial batch that is sent first.
+        is_canary: The letter is one of those that the run tries first.
         reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
         delayed_until: Set if the handler postponed the message with `Delay`.
     """

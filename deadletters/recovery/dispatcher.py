@@ -5,8 +5,7 @@ of its letters.
 """
 
 import time
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 import structlog
@@ -25,8 +24,8 @@ from deadletters.models.reasons import StopReason
 from deadletters.parsing.patches import Patch
 from deadletters.recovery import patching, store
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.queries import runs
 from deadletters.recovery.snapshot import take_snapshot
+from deadletters.recovery.window import ItemCounts
 from queues import wakeups
 from queues.store.controls import database_now
 
@@ -36,51 +35,8 @@ MAX_ITEMS_PER_STEP = 1_000
 MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
 LOCKED_RETRY_SECONDS = 0.2
-COUNT_CACHE_SECONDS = 1.0
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
-
-
-@dataclass(kw_only=True)
-class ItemCounts:
-    """A run's item counts, cached briefly so that a large run is not recounted for every step.
-
-    Attributes:
-        in_flight: Sent items without an outcome, excluding the delayed ones.
-        delayed: Sent items whose handler raised `Delay`. Other items replace them in their batch.
-        completed: Sent items with an outcome, including the failed ones.
-        run_timestamp: The run's `dispatched_at` after our last step. It differs if another process has taken a step.
-    """
-
-    waiting: int
-    in_flight: int
-    delayed: int
-    completed: int
-    failed: int
-    run_timestamp: datetime | None = None
-    counted_at: float = field(default_factory=time.monotonic)
-
-    @classmethod
-    def load(cls, run: RecoveryRun) -> "ItemCounts":
-        totals = runs.count_items(run.pk)
-        delayed = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False).count()
-        failed = totals[ItemState.FAILED_AGAIN] + totals[ItemState.FAILED_DIFFERENTLY] + totals[ItemState.TIMED_OUT]
-        return cls(
-            waiting=totals[ItemState.WAITING],
-            in_flight=totals[ItemState.SENT] - delayed,
-            delayed=delayed,
-            completed=failed + totals[ItemState.RECOVERED] + totals[ItemState.REDELIVERED],
-            failed=failed,
-        )
-
-    def is_current(self, run: RecoveryRun) -> bool:
-        return self.run_timestamp == run.dispatched_at and time.monotonic() - self.counted_at < COUNT_CACHE_SECONDS
-
-    def capacity(self, plan: Plan, batch: int) -> int:
-        """Return how many more items the in-flight limit and the current batch allow."""
-        capacity = plan.in_flight - self.in_flight
-        limit = plan.cumulative_limit(batch)
-        return capacity if limit is None else min(capacity, limit - self.in_flight - self.completed)
 
 
 CountCache = dict[UUID, ItemCounts]
@@ -163,17 +119,15 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
 def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     # Cached counts miss recent outcomes and so understate the capacity. They are safe for sending, but nothing else.
     counts = cache.get(run.pk)
-    if counts and counts.is_current(run) and counts.waiting > 0 and counts.capacity(plan, run.batch) > 0:
+    if counts and counts.is_current(run) and counts.waiting > 0 and counts.get_capacity(run, plan) > 0:
         return _send(run, plan, counts)
 
     store.withdraw_blocked_items(run.pk)
-    counts = cache[run.pk] = ItemCounts.load(run)
-    limit = plan.cumulative_limit(run.batch)
-    batch_complete = not counts.in_flight and (not counts.waiting or (limit is not None and counts.completed >= limit))
-    is_canary = plan.is_canary_batch(run.batch)
+    counts = cache[run.pk] = ItemCounts.load(run, plan)
+    ends_canary = counts.ends_canary(run, plan)
 
-    if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=is_canary and batch_complete):
-        reason = StopReason.CANARY_FAILED if is_canary else StopReason.TOO_MANY_FAILURES
+    if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=ends_canary):
+        reason = StopReason.CANARY_FAILED if plan.is_in_canary(run) else StopReason.TOO_MANY_FAILURES
         store.set_stop_reason(run.pk, reason, failed=counts.failed, completed=counts.completed)
         log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
         return True
@@ -183,11 +137,11 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
         store.end_run(run.pk, RunState.FINISHED)
         log.info("recovery_run_finished", run_id=str(run.pk))
         return True
-    if batch_complete:
+    if ends_canary:
         # Recount afterwards, because the import that ends the observation may have just brought a canary back.
-        if is_canary and not (_finish_observation(run, plan) and ItemCounts.load(run).failed == counts.failed):
+        if not _finish_observation(run, plan) or ItemCounts.load(run, plan).failed != counts.failed:
             return False
-        store.update_run(run.pk, batch=F("batch") + 1)
+        store.update_run(run.pk, has_passed_canary=True)
         return True
     return _send(run, plan, counts)
 
@@ -218,7 +172,7 @@ def _finish_observation(run: RecoveryRun, plan: Plan) -> bool:
 def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     """Send as many items as the plan allows. Return True if any were sent or skipped."""
     tokens = _available_tokens(run, plan.rate) if plan.rate else MAX_ITEMS_PER_STEP
-    limit = min(counts.capacity(plan, run.batch), int(tokens), MAX_ITEMS_PER_STEP)
+    limit = min(counts.get_capacity(run, plan), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1:
         return False
     send_items = patching.send_items if run.patch else store.send_items

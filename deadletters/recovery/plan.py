@@ -1,6 +1,5 @@
-"""The options of a recovery run: canary, batch sizes, rate limit and stop rule."""
+"""The options of a recovery run: canary, window, rate limit and stop rule."""
 
-import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
@@ -9,6 +8,7 @@ from typing import Any, Self
 from django.utils.translation import gettext as _
 
 from deadletters.core.exceptions import field_error
+from deadletters.models import RecoveryRun
 from deadletters.recovery.progress import format_duration
 
 MAX_CANARY = 1_000
@@ -16,7 +16,6 @@ MAX_RAMP = 1_000.0
 MAX_RATE = 100_000.0
 MAX_IN_FLIGHT = 100_000
 MAX_DEADLINE_SECONDS = 7 * 24 * 3600
-_MAX_LIMIT = 10**15
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,9 +23,9 @@ class Plan:
     """The options of a run. The constructor raises `ValidationError` for an invalid value.
 
     Attributes:
-        canary: Size of the first batch; 0 disables batching. A canary gets a single attempt, so a handler that is
-            still broken is detected without waiting for retries.
-        ramp: Growth factor from one batch to the next; 0 sends all remaining letters in the second batch.
+        canary: Letters to try first; 0 for no canary and no window. A canary gets a single attempt, so a handler that
+            is still broken is detected without waiting for retries.
+        ramp: The factor by which the window grows when all its letters succeed; 0 opens it fully after the canary.
         rate: Maximum letters per second, or None for no limit.
         in_flight: Maximum letters sent without an outcome. Keeps the run from starving live messages.
         stop_failures: Minimum number of failures for an automatic stop, or None to never stop.
@@ -81,21 +80,17 @@ class Plan:
     def as_json(self) -> dict[str, Any]:
         return asdict(self) | {"starts_at": self.starts_at.isoformat() if self.starts_at else None}
 
-    def is_canary_batch(self, batch: int) -> bool:
-        return self.canary > 0 and batch == 0
+    def is_in_canary(self, run: RecoveryRun) -> bool:
+        return self.canary > 0 and not run.has_passed_canary
 
-    def cumulative_limit(self, batch: int) -> int | None:
-        """Return the total number of letters allowed in batches 0 to `batch`, or None for no limit."""
-        if self.canary == 0 or (batch > 0 and self.ramp == 0):
-            return None
-        if batch == 0 or self.ramp == 1:
-            return self.canary * (batch + 1)
-        if batch > math.log(_MAX_LIMIT, self.ramp):  # The power below could overflow.
-            return _MAX_LIMIT
-        return round(self.canary * (self.ramp ** (batch + 1) - 1) / (self.ramp - 1))
+    def get_window(self, succeeded: int) -> int:
+        """Return how many letters may be in flight after the canary, once `succeeded` letters have succeeded."""
+        if self.canary == 0 or self.ramp == 0:
+            return self.in_flight
+        return min(self.canary + int((self.ramp - 1) * succeeded), self.in_flight)
 
     def should_stop(self, *, failed: int, completed: int, is_canary: bool) -> bool:
-        """Return True if the stop rule applies. A completed canary batch is judged by its failure rate alone."""
+        """Return True if the stop rule applies. A completed canary is judged by its failure rate alone."""
         if self.stop_failures is None or not failed:
             return False
         return failed / completed >= self.stop_share and (is_canary or failed >= self.stop_failures)
@@ -104,7 +99,7 @@ class Plan:
         """Return a translated one-line summary."""
         parts = [_("canary of %(count)s") % {"count": f"{self.canary:,}"} if self.canary else _("no canary")]
         if self.canary and self.ramp:
-            parts.append(_("batch growth factor %(factor)s") % {"factor": f"{self.ramp:g}"})
+            parts.append(_("window growth factor %(factor)s") % {"factor": f"{self.ramp:g}"})
         if self.rate:
             parts.append(_("%(rate)s per second") % {"rate": f"{self.rate:g}"})
         parts.append(_("at most %(count)s in flight") % {"count": f"{self.in_flight:,}"})

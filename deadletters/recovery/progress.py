@@ -35,21 +35,21 @@ class Progress:
     Attributes:
         state: A `RunState`, or "starting" for a started run that waits for its start time or for a worker.
         counts: The number of items in each `ItemState`.
-        batch: The current batch, counted from 0.
-        canary: The plan's canary size.
+        canary: The size of the canary, or 0 once the run has passed it.
         stop_message: The translated stop reason, if any.
     """
 
     state: str
     counts: Mapping[str, int]
-    batch: int = 0
     canary: int = 0
     stop_message: str = ""
 
     @classmethod
     def for_run(cls, run: RecoveryRun, counts: Mapping[str, int], *, canary: int) -> Self:
         state = "starting" if run.state == RunState.READY and run.starts_at else run.state
-        return cls(state=state, counts=counts, batch=run.batch, canary=canary, stop_message=run.stop_message)
+        return cls(
+            state=state, counts=counts, canary=0 if run.has_passed_canary else canary, stop_message=run.stop_message
+        )
 
     @property
     def total(self) -> int:
@@ -92,7 +92,7 @@ class Progress:
             return _("Starting: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}
         if self.stop_message or self.state in (RunState.STOPPED, RunState.FINISHED):
             return self._describe_end()
-        if self.canary and self.batch == 0:
+        if self.canary:
             size = min(self.canary, self.total - self.counts.get(ItemState.SKIPPED, 0))
             text = _("Canary: %(count)s of %(total)s completed") % {
                 "count": f"{self.completed:,}",
@@ -105,8 +105,6 @@ class Progress:
                 "count": f"{self.total - self.waiting:,}",
                 "total": f"{self.total:,}",
             }
-            if self.canary:
-                text = _("Batch %(number)s: %(progress)s") % {"number": f"{self.batch:,}", "progress": text}
         return _("Paused. %(progress)s") % {"progress": text} if self.state == RunState.PAUSED else text
 
     def _describe_end(self) -> str:
@@ -131,7 +129,7 @@ class Progress:
         Returns None if there is no basis for an estimate.
         """
         remaining = self.waiting + self.in_flight
-        if self.state != RunState.RUNNING or not remaining or (self.canary and self.batch == 0):
+        if self.state != RunState.RUNNING or not remaining or self.canary:
             return None
         estimates = [self.waiting / rate] if rate else []
         if elapsed > 0 and self.completed:

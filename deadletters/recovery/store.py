@@ -47,6 +47,11 @@ def end_run(run_id: UUID, state: RunState) -> None:
     update_run(run_id, state=state, finished_at=Now(), patch="", warnings=[])
 
 
+def restart_window(run_id: UUID) -> None:
+    """Shrink the window to the size of the canary. It and the stop rule then count only the items sent from now on."""
+    update_run(run_id, restarted_at=Now())
+
+
 def mark_canaries(run_id: UUID, count: int) -> None:
     """Choose the items to send first: the newest of each type and target, but only the first item of a stream."""
     if count:
@@ -66,7 +71,7 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
 def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:
     """Send the given waiting items. The result is that of `send_items`."""
-    if plan.is_canary_batch(run.batch):
+    if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.REPLAY else None
     timeout = timedelta(seconds=plan.deadline_seconds)

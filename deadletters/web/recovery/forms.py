@@ -22,7 +22,7 @@ PRESETS = {
 }
 PRESET_LABELS = {"standard": _("Standard"), "careful": _("Careful"), "fast": _("Fast")}
 PRESET_DESCRIPTIONS = {
-    "standard": _("Try 5 letters first, then send growing batches. Stop if too many fail."),
+    "standard": _("Try 5 letters first, then send more as they succeed. Stop if too many fail."),
     "careful": _("Try 1 letter first, then send at most 5 per second. Stop sooner if letters fail."),
     "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
 }
@@ -47,8 +47,8 @@ class StartForm(VersionedActionForm):
         required=False,
     )
     ramp = forms.FloatField(
-        label=_("Batch growth factor"),
-        help_text=_("0 sends the rest in one batch."),
+        label=_("Window growth factor"),
+        help_text=_("0 goes straight to the maximum in flight."),
         min_value=0,
         max_value=plan.MAX_RAMP,
         required=False,

@@ -21,10 +21,11 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
-from deadletters.recovery import dispatcher, services, snapshot
-from deadletters.recovery.dispatcher import ItemCounts, dispatch_runs
+from deadletters.recovery import dispatcher, services, snapshot, window
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
+from deadletters.recovery.window import ItemCounts
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
@@ -203,10 +204,10 @@ def test_item_counts_are_cached_between_steps(shop, other_operator, monkeypatch)
     dead_letter_messages(12)
     start_run(other_operator)
     monkeypatch.setattr(dispatcher, "MAX_ITEMS_PER_STEP", 2)
-    monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
+    monkeypatch.setattr(window, "COUNT_CACHE_SECONDS", 1000)
     loads = []
     load = ItemCounts.load
-    monkeypatch.setattr(ItemCounts, "load", lambda run: loads.append(1) or load(run))
+    monkeypatch.setattr(ItemCounts, "load", lambda *args: loads.append(1) or load(*args))
 
     dispatch_runs(60)
 
@@ -218,7 +219,7 @@ def test_another_dispatcher_invalidates_cached_counts(shop, other_operator, monk
     dead_letter_messages(6)
     run_id = start_run(other_operator, plan=Plan(canary=0, in_flight=4))
     monkeypatch.setattr(dispatcher, "MAX_ITEMS_PER_STEP", 2)
-    monkeypatch.setattr(dispatcher, "COUNT_CACHE_SECONDS", 1000)
+    monkeypatch.setattr(window, "COUNT_CACHE_SECONDS", 1000)
     first_cache, second_cache = {}, {}
 
     for cache in (first_cache, first_cache, second_cache, first_cache, second_cache):

@@ -1,4 +1,4 @@
-"""Recovery runs from start to finish: batches, stop rules, controls and timeouts."""
+"""Recovery runs from start to finish: the window, stop rules, controls and timeouts."""
 
 from datetime import timedelta
 
@@ -100,7 +100,7 @@ def test_failed_canary_stops_the_run(shop, operator):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, occurrence_count=1).count() == 10
 
 
-def test_batches_grow_after_the_canary(shop, operator):
+def test_window_grows_after_the_canary(shop, operator):
     dead_letter_messages(30)
     shop.fix()
     run_id = start_run(operator, plan=Plan(canary=2, ramp=3))
@@ -114,7 +114,7 @@ def test_batches_grow_after_the_canary(shop, operator):
     assert item_counts(run_id) == {"recovered": 30}
 
 
-def test_failures_in_a_later_batch_stop_the_run(shop, operator):
+def test_failures_after_the_canary_stop_the_run(shop, operator):
     dead_letter_messages(40)
     shop.fix(*range(30))
     run_id = start_run(operator, plan=Plan(canary=3, ramp=3, stop_failures=4))

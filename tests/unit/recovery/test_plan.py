@@ -1,4 +1,4 @@
-"""Batch sizes, the stop rule and validation of a recovery plan."""
+"""The window, the stop rule and validation of a recovery plan."""
 
 from datetime import UTC, datetime
 
@@ -12,20 +12,17 @@ from deadletters.recovery.plan import Plan
 
 
 @pytest.mark.parametrize(
-    ("plan", "limits"),
+    ("plan", "windows"),
     [
-        (Plan(canary=5, ramp=4), [5, 25, 105, 425]),
-        (Plan(canary=10, ramp=1), [10, 20, 30, 40]),
-        (Plan(canary=5, ramp=0), [5, None, None, None]),
-        (Plan(canary=0, ramp=4), [None, None, None, None]),
+        (Plan(canary=5, ramp=4), [5, 20, 80, 1_000]),
+        (Plan(canary=10, ramp=1), [10, 10, 10, 10]),
+        (Plan(canary=1, ramp=1.5, in_flight=50), [1, 3, 13, 50]),
+        (Plan(canary=5, ramp=0), [1_000] * 4),
+        (Plan(canary=0, ramp=4), [1_000] * 4),
     ],
 )
-def test_batches_grow_by_the_ramp_factor(plan: Plan, limits: list[int | None]) -> None:
-    assert [plan.cumulative_limit(batch) for batch in range(4)] == limits
-
-
-def test_batch_limit_does_not_overflow() -> None:
-    assert Plan(canary=1_000, ramp=1_000).cumulative_limit(100_000) == 10**15
+def test_window_grows_with_successes_up_to_the_in_flight_limit(plan: Plan, windows: list[int]) -> None:
+    assert [plan.get_window(succeeded) for succeeded in (0, 5, 25, 1_000_000)] == windows
 
 
 @pytest.mark.parametrize(

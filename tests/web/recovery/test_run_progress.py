@@ -107,7 +107,7 @@ def test_poll_answers_only_after_a_change_and_ends_with_the_last_outcome(page):
 
 
 def test_replay_warns_while_no_worker_runs_its_build(page):
-    run = create_started(ItemState.RECOVERED, ItemState.WAITING, kind=RunKind.REPLAY, generation="winter", batch=1)
+    run = create_started(ItemState.RECOVERED, ItemState.WAITING, kind=RunKind.REPLAY, generation="winter")
     report_worker("shop", generation="autumn", types=[], perspectives={})
     waiting = page.get(run.get_absolute_url())
     assert "winter" in get_text(waiting, "#missing-build")

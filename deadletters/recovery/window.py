@@ -1,0 +1,112 @@
+"""Decide how many letters a run may have in flight.
+
+The window starts at the size of the canary and grows with each success, so a handler that is still broken gets few
+letters before the stop rule applies. A letter that was lost, for example with a killed worker, must not keep its place
+until it times out. But a lost letter looks like one whose consumer is slow or down. So a run with a full window sends
+single extra letters, at doubling intervals. If one gets an outcome, the letters that it overtook leave the window.
+"""
+
+import math
+import time
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Self
+
+from django.db.models import Count, Max, Min, Q
+
+from deadletters.models import ItemState, RecoveryRun
+from deadletters.models.reasons import ItemReason
+from deadletters.recovery.plan import Plan
+from queues.store.controls import database_now
+
+OVERDUE_AFTER = timedelta(seconds=30)
+"""A letter that has had no outcome for this long allows the first extra letter, and can be overtaken."""
+COUNT_CACHE_SECONDS = 1.0
+
+_SUCCEEDED = (ItemState.RECOVERED, ItemState.REDELIVERED)
+_FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
+
+
+@dataclass(kw_only=True)
+class ItemCounts:
+    """A run's item counts, cached briefly so that a large run is not recounted for every step.
+
+    Attributes:
+        in_flight: Sent items without an outcome, excluding the delayed ones.
+        delayed: Sent items whose handler raised `Delay`. They take no place in the window.
+        succeeded: Recovered and redelivered items that were sent since the run's `restarted_at`.
+        failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
+        overtaken: Overdue items in flight, if an item that was sent later has an outcome.
+        extra: Items that may be sent beyond the window. One more is allowed at `next_extra_at`.
+        run_timestamp: The run's `dispatched_at` after our last step. It differs if another process has taken a step.
+    """
+
+    waiting: int
+    in_flight: int
+    delayed: int
+    succeeded: int
+    failed: int
+    overtaken: int = 0
+    extra: int = 0
+    next_extra_at: datetime | None = None
+    run_timestamp: datetime | None = None
+    counted_at: float = field(default_factory=time.monotonic)
+
+    @classmethod
+    def load(cls, run: RecoveryRun, plan: Plan) -> Self:
+        items = run.items.order_by()
+        if run.restarted_at:
+            items = items.filter(Q(state__in=[ItemState.WAITING, ItemState.SENT]) | Q(sent_at__gte=run.restarted_at))
+        totals = dict.fromkeys(ItemState.values, 0) | dict(items.values_list("state").annotate(n=Count("*")))
+        failed = sum(totals[state] for state in _FAILED)
+        if totals[ItemState.TIMED_OUT]:
+            failed += items.filter(state=ItemState.TIMED_OUT).exclude(reason=ItemReason.WAIT_ENDED).count()
+        delayed = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False).count()
+        counts = cls(
+            waiting=totals[ItemState.WAITING],
+            in_flight=max(totals[ItemState.SENT] - delayed, 0),
+            delayed=delayed,
+            succeeded=sum(totals[state] for state in _SUCCEEDED),
+            failed=failed,
+        )
+        # These queries can read the whole run. A large run soon reaches its in-flight limit and no longer needs them.
+        if counts.waiting and 0 < counts.in_flight < plan.in_flight and counts.get_window(run, plan) < plan.in_flight:
+            counts._count_overdue(run)
+        return counts
+
+    def _count_overdue(self, run: RecoveryRun) -> None:
+        now = database_now()
+        in_flight = run.items.filter(state=ItemState.SENT, delayed_until=None)
+        oldest = in_flight.aggregate(at=Min("sent_at"))["at"]
+        if oldest and oldest <= now - OVERDUE_AFTER:
+            answered = run.items.filter(state__in=[*_SUCCEEDED, *_FAILED]).aggregate(at=Max("sent_at"))["at"]
+            is_overtaken = Q(sent_at__lt=min(answered or oldest, now - OVERDUE_AFTER))
+            row = in_flight.aggregate(
+                overtaken=Count("pk", filter=is_overtaken), at=Min("sent_at", filter=~is_overtaken)
+            )
+            self.overtaken, oldest = row["overtaken"], row["at"]
+        if oldest:
+            periods = (now - oldest) / OVERDUE_AFTER
+            self.extra = int(math.log2(periods)) + 1 if periods >= 1 else 0
+            self.next_extra_at = oldest + OVERDUE_AFTER * 2**self.extra
+
+    @property
+    def completed(self) -> int:
+        return self.succeeded + self.failed
+
+    def is_current(self, run: RecoveryRun) -> bool:
+        return self.run_timestamp == run.dispatched_at and time.monotonic() - self.counted_at < COUNT_CACHE_SECONDS
+
+    def ends_canary(self, run: RecoveryRun, plan: Plan) -> bool:
+        """Return True if the run is in its canary, and has the outcomes by which to judge it."""
+        return plan.is_in_canary(run) and (self.completed >= plan.canary or not (self.waiting or self.in_flight))
+
+    def get_window(self, run: RecoveryRun, plan: Plan) -> int:
+        """Return the size of the window. A canary's place is not given to another letter once it has an outcome."""
+        return plan.canary - self.completed if plan.is_in_canary(run) else plan.get_window(self.succeeded)
+
+    def get_capacity(self, run: RecoveryRun, plan: Plan) -> int:
+        """Return how many more items may be sent. The plan's in-flight limit also counts extra and overtaken items."""
+        if self.ends_canary(run, plan):
+            return 0
+        return min(self.get_window(run, plan) + self.extra + self.overtaken, plan.in_flight) - self.in_flight
