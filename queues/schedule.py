@@ -1,13 +1,16 @@
 """The periodic tasks, and their registration with Celery beat."""
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
+from celery import current_app, schedules
 from celery.beat import Service
+from celery.schedules import BaseSchedule
 from django.apps import apps
+from django.db.models.functions import Now
 from django.utils import timezone
 
 from queues.conf import DEFAULT_CELERY_QUEUES, conf
@@ -39,6 +42,8 @@ class PeriodicTask:
         return self.seconds or conf().poll_interval_seconds
 
 
+Entry = PeriodicTask
+
 PERIODIC_TASKS = [
     *(
         PeriodicTask(name=f"queues: poll {DEFAULT_CELERY_QUEUES[role]}", task=DRAIN_TASK, role=role, args=(source,))
@@ -48,6 +53,54 @@ PERIODIC_TASKS = [
     PeriodicTask(name="queues: cleanup", task="queues.cleanup", role="inbox", seconds=3600),
 ]
 """Every periodic task. Other apps extend this list while Django starts, as `deadletters.tasks` does."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Timetable:
+    """The schedules on which beat sends a task. There is none if its entry is disabled, expired or deleted."""
+
+    schedules: Sequence[BaseSchedule]
+
+    @property
+    def is_enabled(self) -> bool:
+        return bool(self.schedules)
+
+    def get_next_time(self, last_run_at: datetime | None, *, since: datetime, now: datetime) -> datetime | None:
+        """Return the first time after the last run, or None. Without a run, the timetable begins at `since`."""
+        times = []
+        for each in self.schedules:
+            if isinstance(each, schedules.schedule):
+                times.append(last_run_at + each.run_every if last_run_at else since)
+                continue
+            start = last_run_at or since
+            # A crontab reads the hour of its argument. A time that was set for a single run may lie before the start.
+            if (time := now + each.remaining_estimate(start.astimezone(each.tz))) > start:
+                times.append(time)
+        return min(times, default=None)
+
+
+def get_timetable(entry: Entry) -> Timetable:
+    """Return an entry's timetable, as an administrator or `beat_schedule` has changed it. Makes at most one query."""
+    override = current_app.conf.beat_schedule.get(entry.name)
+    configured = [schedules.maybe_schedule(override["schedule"] if override else entry.interval_seconds)]
+    if override and override["task"] != entry.task:
+        return Timetable(schedules=[])
+    if not apps.is_installed("django_celery_beat"):
+        return Timetable(schedules=configured)
+    from django_celery_beat import models
+
+    rows = models.PeriodicTask.objects.filter(task=entry.task).select_related("interval", "crontab", "solar", "clocked")
+    active = list(rows.filter(enabled=True).exclude(expires__lte=Now()).exclude(start_time__gt=Now()))
+    # The database scheduler copies `beat_schedule` to the rows. Other schedulers never run a row.
+    if override and active and not any(row.last_run_at for row in active):
+        return Timetable(schedules=configured)
+    return Timetable(schedules=[row.schedule for row in active])
+
+
+def get_tick() -> Entry:
+    """Return the entry of the tick. It goes to the `recovery` queue, unless nothing else uses that queue."""
+    role = "recovery" if any(entry.role == "recovery" for entry in PERIODIC_TASKS) else "inbox"
+    return Entry(name="queues: tick", task="queues.tick", role=role)
 
 
 def add_to_beat(sender: Service, **_: Any) -> None:

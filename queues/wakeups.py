@@ -24,6 +24,7 @@ from queues.core.sources import SHORT_NAMES
 log = structlog.get_logger(__name__)
 
 DRAIN_TASK = "queues.drain"
+RUN_DUE_TASK = "queues.run_due"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -15,6 +15,7 @@ from queues.models.events import (
 )
 from queues.models.messages import InboxMessage, MessageRow, OutboxMessage, PerspectiveEvent, Source, WorkRow
 from queues.models.records import DeliveryLogEntry, SeenMessage, ServiceInstance
+from queues.models.schedule import DueWork, PendingWakeup
 from queues.models.streams import Arrival, Stream, StreamBlock
 
 __all__ = [
@@ -25,11 +26,13 @@ __all__ = [
     "DeadLetterSubscription",
     "DeliveryLogEntry",
     "Destination",
+    "DueWork",
     "InboxMessage",
     "MessageRow",
     "OutboxMessage",
     "PauseKind",
     "PendingRebuild",
+    "PendingWakeup",
     "PerspectiveCursor",
     "PerspectiveEvent",
     "PerspectiveSubscription",

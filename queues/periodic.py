@@ -1,0 +1,295 @@
+"""Run periodic work when it is due.
+
+Due times are rows of `DueWork`, so it does not matter which process asks, how often or how late. Work runs under a
+lease, which is a row and not a session lock, so that it works behind PgBouncer.
+"""
+
+import os
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
+from concurrent.futures import Future, wait
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any
+
+import structlog
+from django.db import DEFAULT_DB_ALIAS, Error, connection, connections
+from django.db.models import Case, F, Q, When
+from django.db.models.functions import Now
+
+from queues import schedule, wakeups
+from queues.conf import conf
+from queues.core.redaction import mask_and_truncate
+from queues.drainer.database import create_connection
+from queues.models import DueWork
+
+log = structlog.get_logger(__name__)
+
+TICK = "tick"
+"""The name of the row whose `succeeded_at` shows, to within TICK_PRECISION, when a worker last received a tick."""
+TICK_PRECISION = timedelta(seconds=15)
+LEASE = timedelta(seconds=15)
+MAX_RUN_SECONDS = 600
+"""After this time a run counts as hanging. Its lease is no longer renewed, so another process can take over."""
+MAX_INTERRUPTIONS = 2
+"""Work that was interrupted this often in a row may be killing its process, and no longer runs beside handlers."""
+MAX_ERROR_LENGTH = 1_000
+
+
+@dataclass(frozen=True, kw_only=True)
+class Work:
+    """A piece of periodic work. It must be safe to repeat and to interrupt.
+
+    Attributes:
+        function: Works for about DRAIN_SECONDS at most. It returns True to be due again at once.
+        seconds: The interval.
+        entry: A beat entry whose schedule replaces the interval. The work does not run while that is disabled.
+        role: A key of CELERY_QUEUES. Only workers that consume that queue run the work. None means any worker.
+        is_needed: Returns a condition on the work's row. While it holds, every tick runs the work.
+    """
+
+    name: str
+    function: Callable[[], object]
+    seconds: float = 60
+    entry: schedule.Entry | None = None
+    role: str | None = None
+    is_needed: Callable[[], Q] | None = None
+
+
+PROVIDERS: list[Callable[[], Iterable[Work]]] = []
+"""Functions that list the periodic work of an app. Apps extend this list while Django starts."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class State:
+    """A piece of work and its row at the database time `now`. `timetable` is that of its beat entry, if it has one."""
+
+    work: Work
+    row: DueWork
+    now: datetime
+    is_needed: bool
+    timetable: schedule.Timetable | None
+
+    @property
+    def is_enabled(self) -> bool:
+        return self.timetable is None or self.timetable.is_enabled
+
+    @property
+    def is_running(self) -> bool:
+        return self.row.lease_expiry is not None and self.row.lease_expiry > self.now
+
+    @property
+    def interruptions(self) -> int:
+        """The number of consecutive runs that lost their process or were given up as hanging."""
+        return self.row.interruptions + (self.row.lease_expiry is not None and not self.is_running)
+
+    @property
+    def due_at(self) -> datetime | None:
+        """When the work runs next, or None if it is disabled."""
+        if not self.is_enabled:
+            return None
+        due_at = self.row.due_at or self._get_time_after(self.row.started_at)
+        return min(due_at, self.now) if due_at and self.is_needed else due_at
+
+    @property
+    def overdue(self) -> timedelta:
+        """How long a successful run has been outstanding. Work that fails, hangs or is killed is overdue too."""
+        expected_at = self._get_time_after(self.row.succeeded_at)
+        return max(self.now - expected_at, timedelta(0)) if expected_at else timedelta(0)
+
+    def _get_time_after(self, last_run_at: datetime | None) -> datetime | None:
+        if self.timetable:
+            return self.timetable.get_next_time(last_run_at, since=self.row.created_at, now=self.now)
+        return last_run_at + timedelta(seconds=self.work.seconds) if last_run_at else self.row.created_at
+
+
+def get_work() -> list[Work]:
+    """Return the periodic work of all apps."""
+    return [work for provider in PROVIDERS for work in provider()]
+
+
+def create_rows() -> None:
+    """Create the missing rows. New work is due at once, unless a beat entry decides that."""
+    DueWork.objects.bulk_create([DueWork(name=work.name) for work in get_work()], ignore_conflicts=True)
+
+
+def get_states(works: Sequence[Work] | None = None) -> list[State]:
+    """Return the state of each piece of work that has a row. Makes one query, and one for each beat entry."""
+    works = get_work() if works is None else works
+    conditions = [When(Q(name=work.name) & work.is_needed(), then=True) for work in works if work.is_needed]
+    queryset = DueWork.objects.annotate(now=Now(), is_needed=Case(*conditions, default=False))
+    rows = {row.name: row for row in queryset}
+    return [
+        State(
+            work=work,
+            row=row,
+            now=row.now,
+            is_needed=row.is_needed,
+            timetable=work.entry and schedule.get_timetable(work.entry),
+        )
+        for work in works
+        if (row := rows.get(work.name))
+    ]
+
+
+def record_tick() -> None:
+    """Record that a tick has reached a worker."""
+    DueWork.objects.bulk_create(
+        [DueWork(name=TICK, succeeded_at=Now())],
+        update_conflicts=True,
+        unique_fields=["name"],
+        update_fields=["succeeded_at"],
+    )
+
+
+def get_last_tick() -> datetime | None:
+    """Return when a worker last received a tick from beat, to within TICK_PRECISION."""
+    return DueWork.objects.filter(name=TICK).values_list("succeeded_at", flat=True).first()
+
+
+Runs = dict[str, Future[str | None]]
+"""By the name of the work: its masked error, an empty string after a success, or None if another process took it."""
+
+
+def run_due(
+    celery_queues: Collection[str] | None = None,
+    *,
+    beside_handlers: bool = False,
+    everything: bool = False,
+    patience: float = 1,
+) -> Runs:
+    """Run the work that is due, oldest first, on another thread. Inside a transaction, it runs on this thread.
+
+    Work that takes longer than `patience` seconds continues in the background, and the rest moves to a new thread.
+
+    Args:
+        celery_queues: The queues that this worker consumes. None means all.
+        beside_handlers: This process is running handlers, which would be blamed if the work killed it.
+        everything: Also run enabled work that is not due, and keep the order in which the apps list it.
+    """
+    works = [
+        work
+        for work in get_work()
+        if celery_queues is None or work.role is None or conf().get_celery_queue(work.role) in celery_queues
+    ]
+    states = get_states(works)
+    if len(states) < len(works):
+        create_rows()
+        states = get_states(works)
+    states = [state for state in states if state.is_enabled and not state.is_running]
+    if beside_handlers:
+        states = [state for state in states if state.interruptions < MAX_INTERRUPTIONS]
+    if not everything:
+        due_times = {state.work.name: due_at for state in states if (due_at := state.due_at) and due_at <= state.now}
+        states = sorted((s for s in states if s.work.name in due_times), key=lambda state: due_times[state.work.name])
+
+    runs: Runs = {state.work.name: Future() for state in states}
+    waiting = deque(states)
+    if connection.in_atomic_block:
+        _run_each(waiting, runs)
+        return runs
+    has_thread = False
+    for run in runs.values():
+        if not has_thread:
+            start_thread(partial(_run_each, waiting, runs))
+        has_thread = bool(wait([run], timeout=patience).done)
+    return runs
+
+
+def start_thread(function: Callable[[], object]) -> Future[None]:
+    """Call a function on a thread with its own connection, which neither waits for the pool nor delays an exit."""
+    future: Future[None] = Future()
+
+    def run() -> None:
+        try:
+            connections[DEFAULT_DB_ALIAS] = create_connection(pooled=False)
+            function()
+        except Exception:
+            log.exception("periodic_work_failed")
+        finally:
+            future.set_result(None)
+            connections.close_all()
+
+    threading.Thread(target=run, name="queues-periodic", daemon=True).start()
+    return future
+
+
+_running: dict[str, tuple[Future[str | None], float]] = {}
+"""The runs of this process, with the `time.monotonic()` of their start."""
+os.register_at_fork(after_in_child=_running.clear)
+
+
+def get_unfinished(max_age_seconds: float) -> list[Future[str | None]]:
+    """Return the runs of this process that have started within `max_age_seconds` and have not ended."""
+    return [run for run, start in list(_running.values()) if time.monotonic() - start < max_age_seconds]
+
+
+def _run_each(waiting: deque[State], runs: Runs) -> None:
+    while True:
+        try:
+            state = waiting.popleft()
+        except IndexError:
+            return
+        name, result = state.work.name, None
+        entry = (runs[name], time.monotonic())
+        if _running.setdefault(name, entry) is entry:  # Work that hangs must not take one thread after another.
+            try:
+                result = _run(state)
+            except Error as error:
+                result = _report(name, error)
+                connection.close_if_unusable_or_obsolete()
+            finally:
+                del _running[name]
+        runs[name].set_result(result)
+
+
+def _run(state: State) -> str | None:
+    """Take the lease, run the work and record the result."""
+    work, started_at = state.work, state.now
+    rows = DueWork.objects.filter(name=work.name)
+    # The work stays due, but goes to the back, so that it cannot starve other work by killing its process.
+    if not rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry).update(
+        started_at=started_at, due_at=Now(), lease_expiry=Now() + LEASE, interruptions=state.interruptions
+    ):
+        return None
+    leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
+    has_ended = threading.Event()
+
+    def renew() -> None:
+        deadline = time.monotonic() + MAX_RUN_SECONDS
+        while not has_ended.wait(LEASE.total_seconds() / 3) and time.monotonic() < deadline:
+            try:
+                leased.update(lease_expiry=Now() + LEASE)
+            except Error:
+                connection.close()
+
+    start_thread(renew)
+    error, has_more = "", False
+    try:
+        has_more = work.function() is True
+    except BaseException as exception:  # A connector may raise SystemExit.
+        error = _report(work.name, exception)
+        if not connection.in_atomic_block:
+            connection.close()  # It may be broken.
+    finally:
+        has_ended.set()
+
+    due_at: Any = None if work.entry else started_at + timedelta(seconds=work.seconds)
+    leased.update(
+        due_at=Now() if has_more else due_at,
+        succeeded_at=F("succeeded_at") if error else Now(),
+        lease_expiry=None,
+        interruptions=0,
+        error=error,
+    )
+    if has_more:
+        wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=work.role or schedule.get_tick().role))
+    return error
+
+
+def _report(name: str, error: BaseException) -> str:
+    log.error("periodic_work_failed", work=name, exc_info=error)
+    return mask_and_truncate(f"{type(error).__name__}: {error}", MAX_ERROR_LENGTH).replace("\x00", "")
