@@ -17,8 +17,14 @@ DEFAULT = {
     "inbox_noop": "tests.bench.inbox.inbox_noop",
     "latency": "tests.bench.inbox.latency",
     "recover_stream": "tests.bench.inbox.recover_stream",
+    "idle": "tests.bench.incidents.idle",
+    "busy_alert": "tests.bench.incidents.busy_alert",
+    "mixed_types": "tests.bench.incidents.mixed_types",
+    "shared_worker": "tests.bench.incidents.shared_worker",
 }
 ON_REQUEST = {
+    "idle_recycled": "tests.bench.incidents.idle_recycled",
+    "busy_alert_recycled": "tests.bench.incidents.busy_alert_recycled",
     "celery_capture": "tests.bench.capture.celery_capture",
     "celery_failures": "tests.bench.capture.celery_failures",
     "celery_recovery": "tests.bench.capture.celery_recovery",

@@ -1,4 +1,6 @@
-"""The handlers of the inbox benchmarks."""
+"""The handlers of the inbox and incident benchmarks."""
+
+import time
 
 from queues import handles
 from tests.bench import work
@@ -40,3 +42,28 @@ def write_on_recovery(message):
     if message.meta.dead_letter_id is None:
         raise ValueError("This message only succeeds when it is recovered.")
     work.write(message.payload)
+
+
+@handles("bench.brief")
+def brief(message):
+    work.noop(message.payload)
+    time.sleep(0.3)
+
+
+@handles("bench.minute")
+def minute(message):
+    work.noop(message.payload)
+    time.sleep(60)
+
+
+@handles("bench.hang", time_limit=30)
+def hang(message):
+    work.noop(message.payload)
+    time.sleep(3600)
+
+
+@handles("bench.time_out")
+def time_out(message):
+    work.noop(message.payload)
+    time.sleep(30)
+    raise TimeoutError("The dependency did not answer.")

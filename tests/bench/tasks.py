@@ -1,6 +1,8 @@
 import os
+import time
 
 from celery import shared_task
+from celery.signals import task_received
 
 from tests.bench import work
 
@@ -17,3 +19,18 @@ def fail_on_request(payload):
     work.noop(payload)
     if os.environ.get("BENCH_FAIL"):
         raise ValueError(f"Order {payload['number']} was declined.")
+
+
+@shared_task(name="bench.ordinary", acks_late=False)
+def ordinary(payload):
+    """A task of the host project that shares a worker with the queues."""
+    work.noop(payload)
+    time.sleep(5)
+
+
+def mark_task(**_):
+    work.noop(work.build_payload(0, mark=True))
+
+
+if os.environ.get("BENCH_MARK_TASKS"):
+    task_received.connect(mark_task)

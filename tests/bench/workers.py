@@ -63,6 +63,10 @@ class Workers:
         self._kill(self.processes[index])
         self.processes[index] = self._start(self.commands[index])
 
+    def kill_all(self) -> None:
+        for process in self.processes:
+            self._kill(process)
+
     def restart_exited(self) -> None:
         """Replace the workers that have exited, as a supervisor would."""
         for index, process in enumerate(self.processes):
