@@ -172,7 +172,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     if group.state == GroupState.FIXED:
         _authorize_replay(user, group)
     group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
-    group.muted_until_count = None
+    group.muted_until_count, group.muted_at = None, combined.muted_at
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group, muted_for=regrouping.count_until_unmuted(combined))
     regrouping.save_regrouped(combined)

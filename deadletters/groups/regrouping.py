@@ -34,6 +34,7 @@ def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
     if previous.is_muted(now):
         already_muted = target.muted_sources if target.is_muted(now) else []
         target.muted_sources = combine_sources(previous.muted_sources, already_muted)
+        target.muted_at = max(filter(None, [target.muted_at, previous.muted_at]), default=None)
     if previous.held_at:
         target.held_sources = combine_sources(previous.held_sources, target.held_sources if target.held_at else [])
     target.muted_until = max(filter(None, [target.muted_until, previous.muted_until]), default=None)

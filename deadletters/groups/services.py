@@ -60,7 +60,8 @@ def change_group(
         ValidationError: A field cannot be changed or its value is invalid.
     """
     actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
-    group = FailureGroup.objects.select_for_update(no_key=True).get(pk=group_id)
+    # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
+    group = FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
     if not ends_own_decision(user, group, changes):
         authorize_groups(user, permissions.TRIAGE, [group_id])
     if row_version not in (None, group.row_version):
@@ -91,6 +92,8 @@ def change_group(
 
     if any(changed.after.get(name) for name in MUTE_FIELDS):
         values["muted_sources"] = sources
+    if "muted_sources" in values:
+        values["muted_at"] = Now()
     if "state" in changed.after:
         values["state_at"] = Now()
     if disposition is not None:

@@ -33,6 +33,11 @@ class Migration(migrations.Migration):
             "UPDATE deadletters_recovery_runs SET has_passed_canary = true WHERE batch > 0",
             "UPDATE deadletters_recovery_runs SET batch = 1 WHERE has_passed_canary",
         ),
+        RunPostgreSQL(
+            "UPDATE deadletters_recovery_runs SET confirmed_at = least(starts_at, now())"
+            " WHERE kind = 'manual' AND starts_at IS NOT NULL AND finished_at IS NULL",
+            migrations.RunSQL.noop,
+        ),
         migrations.RemoveField(
             model_name="recoveryrun",
             name="batch",

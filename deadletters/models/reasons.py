@@ -36,6 +36,7 @@ class ItemReason(models.TextChoices):
     CHANGED = "changed", _("changed after it was selected")
     HELD = "held", _("on hold")
     MUTED = "muted", _("muted")
+    MANUAL_POLICY = "manual_policy", _("its policy is no longer automatic")
     HAS_WARNINGS = "has_warnings", _("it has a warning that nobody has acknowledged")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")
     LOCKED = "locked", _("locked by another transaction")

@@ -34,7 +34,6 @@ log = structlog.get_logger(__name__)
 MAX_ITEMS_PER_STEP = 1_000
 MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
-LOCKED_RETRY_SECONDS = 0.2
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
 
@@ -51,7 +50,7 @@ def dispatch_runs(seconds: float) -> bool:
         if not _dispatch_next(idle, cache):
             # The process that has locked a run may have counted its items before the outcome that woke this one.
             if RecoveryRun.objects.filter(state=RunState.RUNNING).exclude(pk__in=idle).exists():
-                wake_dispatcher_after(LOCKED_RETRY_SECONDS)
+                wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
             return False
     return True
 
@@ -178,6 +177,8 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     send_items = patching.send_items if run.patch else store.send_items
     sent_by_source, skipped = send_items(run, plan, limit)
     sent = sum(sent_by_source.values())
+    if skipped and not sent:  # Thousands may have been held. Skip them at once, not a window at a time.
+        skipped += store.skip_rejected_items(run.pk, plan)
     counts.waiting -= sent + skipped
     counts.in_flight += sent
     if plan.rate:

@@ -101,6 +101,8 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
     for item in waiting.order_by("-is_canary", "position")[: min(limit, MAX_ITEMS_PER_STEP)]:
         first_by_stream.setdefault(item.stream_id or item.pk, item)
     items = list(first_by_stream.values())
+    if not store.lock_groups([item.pk for item in items]):
+        return {}, 0
     letters = _lock_letters([item.dead_letter_id for item in items])
 
     sent: Counter[str] = Counter()

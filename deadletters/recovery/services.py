@@ -151,7 +151,7 @@ def start(
         raise ValidationError({"acknowledge_warnings": ValidationError(text, code="has_warnings")})
 
     reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
-    store.update_run(run_id, plan=plan.as_json(), starts_at=plan.starts_at or Now(), reason=reason)
+    store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=reason)
     details = {"plan": plan.as_json(), "letters": waiting}
     if run.warned_count:
         details["letters_with_warnings"] = run.warned_count

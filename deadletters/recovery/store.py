@@ -8,11 +8,13 @@ from django.db import connection
 from django.db.models import F
 from django.db.models.functions import Now
 
+from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
 from deadletters.models.reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
 
 SKIP_BATCH_SIZE = 5_000
+LOCKED_RETRY_SECONDS = 0.2
 
 _MARK_CANARIES_SQL = """
 WITH waiting AS (
@@ -70,7 +72,9 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
 
 def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:
-    """Send the given waiting items. The result is that of `send_items`."""
+    """Send the given waiting items, or none if `lock_groups` fails. The result is that of `send_items`."""
+    if not lock_groups(item_ids):
+        return {}, 0
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.REPLAY else None
@@ -81,6 +85,27 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
         counts = dict(cursor.fetchall())
     skipped = counts.pop(None, 0)
     return counts, skipped
+
+
+def lock_groups(item_ids: list[UUID]) -> bool:
+    """Make a new hold or mute of these items' groups wait for this transaction, so that nothing is sent after it.
+
+    If one is already being saved, return False and have the dispatcher try again.
+    """
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT deadletters_lock_item_groups(%s)", [item_ids])
+        (is_locked,) = cursor.fetchone()
+    if not is_locked:
+        wake_dispatcher_after(LOCKED_RETRY_SECONDS)
+    return bool(is_locked)
+
+
+def skip_rejected_items(run_id: UUID, plan: Plan) -> int:
+    """Skip the held, muted and changed letters among the next `SKIP_BATCH_SIZE`, and return their number."""
+    params: list[Any] = [run_id, SKIP_BATCH_SIZE, plan.include_held]
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT deadletters_skip_rejected_items(%s, %s, %s)", params)
+        return int(cursor.fetchone()[0])
 
 
 def skip_waiting_items(run_id: UUID) -> int:

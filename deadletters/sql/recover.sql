@@ -19,6 +19,49 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
        AND (deadletters_stream_position(p_letter) < deadletters_stream_position(blocker)) IS NOT TRUE
 $$;
 
+-- Returns the ItemReason for which a letter's status, an operator's decision or its policy forbids a recovery at this
+-- moment. NULL if there is none, and no row if the letter does not exist. Takes no locks.
+--
+-- An automatic recovery yields to every hold, mute and warning. A manual one yields to holds unless p_include_held, and
+-- to any hold or mute that is newer than p_confirmed_at. A decision on the letter itself changes its version.
+--
+-- See deadletters_recover_batch for the arguments.
+CREATE FUNCTION deadletters_get_rejection(
+    p_letter uuid, p_cycle integer, p_row_version integer, p_include_held boolean, p_confirmed_at timestamptz,
+    p_kind text, p_generation text, p_now timestamptz
+) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
+    SELECT CASE
+           WHEN l.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
+           WHEN l.recovery_status = {{RecoveryStatus.RECOVERED}} THEN 'recovered'
+           WHEN l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
+           WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} THEN 'redelivered'
+           WHEN (l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
+                 OR r.restriction = 'group_held') AND (p_kind <> 'manual' OR p_include_held IS NOT TRUE) THEN 'held'
+           WHEN r.restriction = 'group_held' AND g.held_at > p_confirmed_at THEN 'held'
+           WHEN p_cycle <> l.cycle OR p_row_version <> l.row_version THEN 'changed'
+           WHEN p_kind = 'manual' THEN CASE WHEN r.restriction IS NOT NULL AND g.muted_at > p_confirmed_at THEN 'muted' END
+           WHEN l.recovery_status = {{RecoveryStatus.HELD}} AND p_kind = 'schedule' THEN 'held'
+           WHEN r.restriction = 'has_warnings' THEN 'has_warnings'
+           WHEN r.restriction IS NOT NULL THEN 'muted'
+           WHEN l.operator_disposition = {{Disposition.RETRY_NOW}} OR g.fixed_in_generation = p_generation THEN NULL
+           WHEN NOT deadletters_is_automatic(l.dead_letter_id) THEN 'manual_policy'
+           END
+      FROM wh_dead_letters l
+      LEFT JOIN LATERAL (
+           SELECT g.held_at, g.fixed_in_generation,
+                  CASE WHEN num_nonnulls(g.muted_until, g.muted_until_generation, g.muted_until_count) > 0
+                            AND (l.source_table = ANY (g.muted_sources)) IS NOT FALSE THEN g.muted_at END AS muted_at
+             FROM deadletters_failure_groups g
+            WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
+                                 WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
+            LIMIT 1) g ON true
+      LEFT JOIN LATERAL (
+           SELECT * FROM deadletters_get_restriction(l.dead_letter_id, p_now)
+            WHERE p_kind <> 'manual' OR g.held_at IS NOT NULL OR g.muted_at > p_confirmed_at OFFSET 0) r ON true
+     WHERE l.dead_letter_id = p_letter
+     LIMIT 1
+$$;
+
 -- Requeues letters that the caller has locked. Any error fails the whole call.
 -- See deadletters_recover_batch for the arguments and the result.
 CREATE FUNCTION deadletters_requeue(p_requests jsonb, p_actor text, p_kind text, p_generation text, p_now timestamptz)
@@ -38,17 +81,7 @@ BEGIN
                     WHEN l.source_table = 'broker' THEN 'wh_inbox' ELSE l.source_table END AS source,
                CASE
                WHEN l.dead_letter_id IS NULL THEN 'gone'
-               WHEN l.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
-               WHEN l.recovery_status = {{RecoveryStatus.RECOVERED}} THEN 'recovered'
-               WHEN l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
-               WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} THEN 'redelivered'
-               WHEN r.cycle <> l.cycle OR r.row_version <> l.row_version THEN 'changed'
-               WHEN l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
-                    AND (p_kind <> 'manual' OR r.include_held IS NOT TRUE) THEN 'held'
-               WHEN l.recovery_status = {{RecoveryStatus.HELD}} AND p_kind = 'schedule' THEN 'held'
-               WHEN automatic.restriction = 'group_held' THEN 'held'
-               WHEN automatic.restriction = 'has_warnings' THEN 'has_warnings'
-               WHEN automatic.restriction IS NOT NULL THEN 'muted'
+               WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
                WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
                WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                    THEN 'unsupported'
@@ -61,12 +94,14 @@ BEGIN
                    THEN 'conflict'
                END AS rejection
           FROM jsonb_to_recordset(p_requests) AS r(
-               dead_letter_id uuid, item_id uuid, cycle integer, row_version integer, include_held boolean)
+               dead_letter_id uuid, item_id uuid, cycle integer, row_version integer, include_held boolean,
+               confirmed_at timestamptz)
           LEFT JOIN LATERAL (
                SELECT d.*, CASE WHEN d.stream_id IS NOT NULL THEN d END AS letter
                  FROM wh_dead_letters d WHERE d.dead_letter_id = r.dead_letter_id LIMIT 1) l ON true
-          LEFT JOIN LATERAL (
-               SELECT * FROM deadletters_get_restriction(r.dead_letter_id, p_now) WHERE p_kind <> 'manual') automatic ON true
+          LEFT JOIN LATERAL deadletters_get_rejection(
+               r.dead_letter_id, r.cycle, r.row_version, r.include_held, r.confirmed_at, p_kind, p_generation, p_now
+               ) letter_check ON true
           LEFT JOIN LATERAL (
                SELECT v.message_id, nullif(original.message_id, v.message_id) AS original_id
                  FROM deadletters_payload_versions v
@@ -141,11 +176,11 @@ END $$;
 --
 -- A letter that is locked, or that the database rejects, is reported and does not affect the others.
 --
--- p_requests: array of {dead_letter_id, item_id, cycle, row_version, include_held} in stream order. Only the first
---     key is required. If cycle and row_version are given, the letter must still have them.
+-- p_requests: array of {dead_letter_id, item_id, cycle, row_version, include_held, confirmed_at} in stream order. Only
+--     the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
+--     when a user started the item's run.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
---     A replay runs only on the build p_generation. Both respect warnings, and the holds and mutes of letters and
---     groups.
+--     A replay runs only on the build p_generation. For holds and mutes, see deadletters_get_rejection.
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(

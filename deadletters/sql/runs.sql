@@ -24,6 +24,59 @@ CREATE FUNCTION deadletters_recovered_by(p_letter uuid) RETURNS jsonb LANGUAGE s
      ORDER BY o.number DESC LIMIT 1
 $$;
 
+-- Keeps the groups of these items from being held or muted until the transaction ends. Returns false, without waiting,
+-- if another transaction is doing that. KEY SHARE conflicts only with FOR UPDATE, so the groups' counts can still change.
+CREATE FUNCTION deadletters_lock_item_groups(p_items uuid[]) RETURNS boolean LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_groups uuid[] := ARRAY(
+        SELECT DISTINCT f.group_id
+          FROM (SELECT DISTINCT l.error_fingerprint, l.error_fingerprint_version
+                  FROM unnest(p_items) AS requested(id)
+                 CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = requested.id LIMIT 1) i
+                 CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id LIMIT 1) l) l
+         CROSS JOIN LATERAL (
+               SELECT f.group_id FROM deadletters_group_fingerprints f
+                WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version LIMIT 1) f);
+BEGIN
+    RETURN cardinality(v_groups) = cardinality(ARRAY(
+        SELECT g.group_id FROM deadletters_failure_groups g WHERE g.group_id = ANY (v_groups) FOR KEY SHARE SKIP LOCKED));
+END $$;
+
+-- Skips items. p_skipped: array of {item_id, outcome, error_code}. Locks: the items.
+CREATE FUNCTION deadletters_skip_items(p_skipped jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_items uuid[] := ARRAY(SELECT s.item_id FROM jsonb_to_recordset(p_skipped) AS s(item_id uuid));
+BEGIN
+    UPDATE deadletters_recovery_items i
+       SET state = 'skipped', ended_at = p_now, reason = s.outcome,
+           reason_params = CASE
+               WHEN s.outcome IN ('recovering', 'recovered') THEN deadletters_recovered_by(i.dead_letter_id)
+               WHEN s.outcome = 'broken' THEN jsonb_build_object('sqlstate', s.error_code) END
+      FROM jsonb_to_recordset(p_skipped) AS s(item_id uuid, outcome text, error_code text)
+     WHERE i.item_id = ANY (v_items) AND i.item_id = s.item_id;
+END $$;
+
+-- Skips those of a run's next p_limit waiting items that would be rejected if they were sent now. Returns their number.
+--
+-- Locks: items. The caller has locked the run.
+CREATE FUNCTION deadletters_skip_rejected_items(
+    p_run uuid, p_limit integer, p_include_held boolean, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_run deadletters_recovery_runs := (SELECT r FROM deadletters_recovery_runs r WHERE r.run_id = p_run);
+    v_skipped jsonb := (
+        SELECT jsonb_agg(jsonb_build_object('item_id', i.item_id, 'outcome', c.rejection))
+          FROM (SELECT * FROM deadletters_recovery_items i WHERE i.run_id = p_run AND i.state = 'waiting'
+                 ORDER BY i.is_canary DESC, i.position LIMIT p_limit) i
+         CROSS JOIN LATERAL deadletters_get_rejection(
+               i.dead_letter_id, i.cycle, i.row_version, p_include_held, v_run.confirmed_at, v_run.kind,
+               v_run.generation, p_now) c
+         WHERE c.rejection IS NOT NULL);
+BEGIN
+    PERFORM deadletters_skip_items(v_skipped, p_now);
+    RETURN coalesce(jsonb_array_length(v_skipped), 0);
+END $$;
+
 -- Sends waiting items. An item whose letter cannot be sent is skipped, with the reason.
 --
 -- p_kind, p_generation: see deadletters_recover_batch. p_timeout: the time allowed for an outcome.
@@ -38,9 +91,11 @@ DECLARE
     v_requests jsonb := (
         SELECT jsonb_agg(jsonb_build_object(
                    'dead_letter_id', i.dead_letter_id, 'item_id', i.item_id, 'cycle', i.cycle,
-                   'row_version', i.row_version, 'include_held', p_include_held) ORDER BY i.position)
+                   'row_version', i.row_version, 'include_held', p_include_held,
+                   'confirmed_at', r.confirmed_at) ORDER BY i.position)
           FROM unnest(p_items) AS requested(id)
          CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = requested.id LIMIT 1) i
+         CROSS JOIN LATERAL (SELECT r.confirmed_at FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id LIMIT 1) r
          WHERE i.state = 'waiting');
     v_sent uuid[];
     v_skipped jsonb;
@@ -55,13 +110,7 @@ BEGIN
 
     UPDATE deadletters_recovery_items SET state = 'sent', sent_at = p_now, deadline_at = p_now + p_timeout
      WHERE item_id = ANY (v_sent);
-    UPDATE deadletters_recovery_items i
-       SET state = 'skipped', ended_at = p_now, reason = s.outcome,
-           reason_params = CASE
-               WHEN s.outcome IN ('recovering', 'recovered') THEN deadletters_recovered_by(i.dead_letter_id)
-               WHEN s.outcome = 'broken' THEN jsonb_build_object('sqlstate', s.error_code) END
-      FROM jsonb_to_recordset(v_skipped) AS s(item_id uuid, outcome text, error_code text)
-     WHERE i.item_id = ANY (p_items) AND i.item_id = s.item_id;
+    PERFORM deadletters_skip_items(v_skipped, p_now);
     RETURN QUERY SELECT name, count(*) FROM unnest(v_sources) AS name GROUP BY 1;
 END $$;
 

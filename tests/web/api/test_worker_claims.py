@@ -14,7 +14,7 @@ from deadletters.connectors.remote import claims, services
 from deadletters.core.db import fetch_all
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
-from deadletters.models import DeadLetter, RecoveryItem, RecoveryStatus
+from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryStatus
 from deadletters.operations.queries.depth import get_depth
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -140,6 +140,7 @@ def test_recovery_waits_for_the_workers_of_its_broker(worker, colleague):
 def test_replay_is_claimed_only_by_its_build(worker, colleague):
     colleague.beat(build="v2")
     request = f'[{{"dead_letter_id": "{worker.fail().pk}"}}]'
+    RecoveryPolicy.objects.update(is_automatic=True)
     fetch_all("SELECT deadletters_recover_batch(%s, 'test', 'replay', 'v2')", [request])
 
     assert (len(worker.claim()), len(colleague.claim())) == (0, 1)

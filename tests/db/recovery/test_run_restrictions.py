@@ -1,0 +1,195 @@
+"""Holds, mutes and policies are checked when each letter is sent, in every kind of run."""
+
+import threading
+from datetime import timedelta
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from deadletters.audit.log import Actor
+from deadletters.filters.selection import Letters
+from deadletters.groups import merging, rollup
+from deadletters.groups.services import change_group
+from deadletters.letters.services.bulk import bulk_triage
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RunKind, RunState
+from deadletters.parsing.patches import Patch
+from deadletters.policies import apply
+from deadletters.recovery import dispatcher, services, store
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.plan import Plan
+from deadletters.recovery.queries import runs
+from queues.models import InboxMessage
+from tests.support.locking import run_concurrently, wait_for_lock_waiter
+from tests.support.runs import ALL_LETTERS, dead_letter_messages, drain_inbox, item_counts, reason_counts
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+HOLD = {"operator_disposition": Disposition.HOLD_INDEFINITELY}
+MUTE = {"muted_until": timezone.now() + timedelta(days=1)}
+KINDS = ("manual", "including held", "patched", "schedule", "replay")
+
+
+@pytest.fixture
+def group(shop, monkeypatch):
+    """A group of six letters. Its holds are copied to only one letter at once, as if it had thousands."""
+    monkeypatch.setattr(apply, "BATCH_ROWS", 1)
+    dead_letter_messages(6)
+    rollup.roll_up()
+    shop.fix()
+    return FailureGroup.objects.get()
+
+
+def start(kind, user, **options):
+    """Start a run of all letters that sends one at a time."""
+    plan = Plan(canary=0, in_flight=1, include_held=kind == "including held", **options)
+    if kind in (RunKind.SCHEDULE, RunKind.REPLAY):
+        scope = Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True)))
+        build = "b2" if kind == RunKind.REPLAY else None
+        return services.start_automatic(kind=kind, scope=scope, plan=plan, by=Actor(name=kind), generation=build)
+    run_id = services.prepare(user=user, scope=ALL_LETTERS)
+    if kind == "patched":
+        services.set_patch(user=user, run_id=run_id, patch=Patch('[{"op": "replace", "path": "", "value": 99}]'))
+    services.start(user=user, run_id=run_id, plan=plan)
+    return run_id
+
+
+def advance():
+    dispatch_runs(5)
+    InboxMessage.objects.update(only_generation=None)
+    drain_inbox()
+
+
+def finish(run_id):
+    for _ in range(10):
+        advance()
+        if runs.get_run(run_id).state == RunState.FINISHED:
+            return item_counts(run_id)
+    raise AssertionError("the run does not end")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("changes", "reason"), [(HOLD, "held"), (MUTE, "muted")], ids=["hold", "mute"])
+def test_decision_on_the_group_stops_a_run_that_has_started(group, lead, kind, changes, reason):
+    run_id = start(kind, lead)
+    advance()
+
+    change_group(group_id=group.pk, user=lead, changes=changes)
+
+    assert finish(run_id) == {"recovered": 1, "skipped": 5}
+    assert reason_counts(run_id) == {reason: 5}
+    assert DeadLetter.objects.filter(edited_version__isnull=False).count() == (kind == "patched")
+
+
+@pytest.mark.parametrize("changes", [{"muted_until_generation": "b9"}, {"muted_until_count": 100}])
+def test_mute_until_a_build_or_a_count_stops_a_manual_run_that_starts_later(group, lead, changes):
+    run_id = start("manual", lead, starts_at=timezone.now() + timedelta(hours=1))
+    change_group(group_id=group.pk, user=lead, changes=changes)
+    store.update_run(run_id, starts_at=timezone.now())
+
+    assert finish(run_id) == {"skipped": 6}
+
+
+@pytest.mark.parametrize("kind", ["including held", "schedule"])
+@pytest.mark.parametrize(("action", "changes"), [("hold", {}), ("mute", MUTE)])
+def test_decision_on_selected_letters_spares_the_others(group, lead, kind, action, changes):
+    run_id = start(kind, lead)
+    advance()
+    ids = DeadLetter.objects.filter(recovered_at=None).values_list("pk", flat=True)[:3]
+
+    bulk_triage(user=lead, ids=ids, action=action, changes=changes, description="a subject")
+
+    assert finish(run_id) == {"recovered": 3, "skipped": 3}
+
+
+@pytest.mark.parametrize(
+    ("kind", "changes", "state"),
+    [("manual", MUTE, "recovered"), ("manual", HOLD, "skipped"), ("including held", HOLD, "recovered")],
+)
+def test_manual_run_overrides_an_earlier_mute_but_a_hold_only_on_request(group, lead, kind, changes, state):
+    change_group(group_id=group.pk, user=lead, changes=changes)
+
+    assert finish(start(kind, lead)) == {state: 6}
+
+
+@pytest.mark.parametrize("kind", ["manual", "schedule"])
+def test_decision_for_other_sources_or_one_that_has_ended_stops_nothing(group, lead, kind):
+    run_id = start(kind, lead)
+    change_group(group_id=group.pk, user=lead, changes=MUTE)
+    FailureGroup.objects.update(muted_sources=["wh_outbox"], held_at=timezone.now(), held_sources=["wh_outbox"], **HOLD)
+    advance()
+    FailureGroup.objects.update(muted_sources=None, muted_until=timezone.now())
+
+    assert finish(run_id) == {"recovered": 6}
+
+
+@pytest.mark.parametrize("changes", [HOLD, MUTE], ids=["hold", "mute"])
+@pytest.mark.parametrize("is_target", [True, False])
+def test_decision_survives_a_merge(group, shop, lead, changes, is_target):
+    run_id = start("manual", lead)
+    shop.fails, shop.error = (lambda payload: True), KeyError
+    dead_letter_messages(1)
+    rollup.roll_up()
+    other = FailureGroup.objects.exclude(pk=group.pk).get()
+    change_group(group_id=other.pk, user=lead, changes=changes)
+
+    target, merged = (group, other) if is_target else (other, group)
+    merging.merge_groups(target_id=target.pk, merged_ids=[merged.pk], user=lead)
+
+    assert finish(run_id) == {"skipped": 6}
+
+
+@pytest.mark.parametrize("kind", ["schedule", "replay"])
+def test_automatic_run_sends_only_requested_retries_once_the_policy_is_manual(group, lead, kind):
+    DeadLetter.objects.filter(pk=DeadLetter.objects.first().pk).update(operator_disposition=Disposition.RETRY_NOW)
+    run_id = start(kind, lead)
+    RecoveryPolicy.objects.update(is_automatic=False)
+
+    assert finish(run_id) == {"recovered": 1, "skipped": 5}
+    assert reason_counts(run_id) == {"manual_policy": 5}
+
+
+@pytest.mark.parametrize("kind", ["manual", "patched"])
+def test_held_letters_are_skipped_in_one_step_however_small_the_window(group, lead, kind):
+    run_id = start(kind, lead, rate=0.001)
+    change_group(group_id=group.pk, user=lead, changes=HOLD)
+
+    for _ in ("start", "send"):
+        dispatcher._dispatch_next(set(), {})
+
+    assert item_counts(run_id) == {"skipped": 6}
+
+
+def test_mute_waits_for_the_step_that_is_sending(group, lead):
+    run_id = start("schedule", lead)
+    for _ in ("select", "start"):
+        dispatcher._dispatch_next(set(), {})
+    has_sent = threading.Event()
+
+    def step():
+        with transaction.atomic():
+            dispatcher.dispatch_run(run_id)
+            has_sent.set()
+            wait_for_lock_waiter()
+
+    def mute():
+        assert has_sent.wait(20)
+        change_group(group_id=group.pk, user=lead, changes=MUTE)
+        assert InboxMessage.objects.count() == 1
+
+    run_concurrently(step, mute)
+
+    assert finish(run_id) == {"recovered": 1, "skipped": 5}
+
+
+@pytest.mark.parametrize("kind", ["manual", "patched"])
+def test_nothing_is_sent_or_edited_while_a_hold_is_being_saved(group, lead, kind):
+    run_id = start(kind, lead)
+
+    with transaction.atomic():
+        change_group(group_id=group.pk, user=lead, changes=HOLD)
+        run_concurrently(lambda: dispatch_runs(5))
+        assert item_counts(run_id) == {"waiting": 6}
+
+    assert finish(run_id) == {"skipped": 6}
+    assert not DeadLetter.objects.filter(edited_version__isnull=False).exists()
