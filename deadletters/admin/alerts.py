@@ -8,15 +8,13 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import reverse
 
 from deadletters.admin.base import AuditedAdmin
-from deadletters.admin.forms import OptimisticLockForm
+from deadletters.admin.forms import OptimisticLockForm, get_source_choices
 from deadletters.alerts.channels import AlertNotSent
 from deadletters.alerts.conditions import is_queue
 from deadletters.alerts.services import send_test
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.core import permissions
-from deadletters.filters import SOURCES, get_source_table
-from deadletters.letters.queries.sources import list_sources
 from deadletters.models import AlertKind, AlertRule
 
 TEST = "_test"
@@ -41,10 +39,7 @@ class AlertRuleForm(OptimisticLockForm):
             self.fields[name].required = False
             self.fields[name].help_text = f"{self.fields[name].help_text} Other conditions ignore it."
         if isinstance(field := self.fields.get("source"), forms.ChoiceField):
-            names = {get_source_table(name): name for name in sorted({*SOURCES, *list_sources()})}
-            if self.instance.source:  # The source may have been removed since.
-                names.setdefault(self.instance.source, self.instance.source)
-            field.choices = [("", "All sources"), *names.items()]
+            field.choices = get_source_choices(self.instance.source)
 
     def clean(self) -> None:
         super().clean()

@@ -12,7 +12,9 @@ from django.db.models import Model
 from deadletters.core.digests import get_digest
 from deadletters.core.exceptions import add_service_error
 from deadletters.core.fields import ReasonField
+from deadletters.filters import SOURCES, get_source_table
 from deadletters.letters.forms import TriageForm
+from deadletters.letters.queries.sources import list_sources
 
 if TYPE_CHECKING:
     _ModelForm = forms.ModelForm[Any]
@@ -24,6 +26,14 @@ def serialize_row(obj: Model) -> dict[str, Any]:
     """Return the columns of a model instance as JSON-compatible values."""
     columns = {field.attname: field.value_from_object(obj) for field in obj._meta.concrete_fields}
     return dict(json.loads(json.dumps(columns, cls=DjangoJSONEncoder)))
+
+
+def get_source_choices(current: str) -> list[tuple[str | None, str]]:
+    """Return the choices for a `source` column. They include `current`, whose source may have been removed."""
+    names = {get_source_table(name): name for name in sorted({*SOURCES, *list_sources()})}
+    if current:
+        names.setdefault(current, current)
+    return [("", "All sources"), *names.items()]
 
 
 class TriageAdminForm(_ModelForm):

@@ -1,5 +1,6 @@
 """Admins for settings: recovery policies, pauses and legal holds."""
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -13,12 +14,15 @@ from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 
 from deadletters.admin.base import AuditedAdmin
-from deadletters.admin.forms import OptimisticLockForm
+from deadletters.admin.forms import OptimisticLockForm, get_source_choices
 from deadletters.core import permissions
 from deadletters.core.exceptions import add_service_error
+from deadletters.core.rights import describe_sources
 from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
+from queues.core.outcomes import Cause
+from queues.core.sources import BROKER, SOURCES
 from queues.models import SourcePause
 
 SIMULATE = "_simulate"
@@ -28,7 +32,44 @@ SIMULATE = "_simulate"
 class PolicyForm(OptimisticLockForm):
     """On "Simulate", computes the effect on existing letters and reports itself invalid, so nothing is saved."""
 
+    source = forms.ChoiceField(
+        required=False,
+        help_text="A queue, a connector or a remote source.",
+        error_messages={"invalid_choice": "There is no source named “%(value)s”. Add the source before its policy."},
+    )
+
     simulation: Simulation | None = None
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        if isinstance(field := self.fields.get("source"), forms.ChoiceField):  # A read-only page has no fields.
+            # The inbox's policies cover the messages that were rejected on receipt.
+            field.choices = [choice for choice in get_source_choices(self.instance.source) if choice[0] != BROKER]
+
+    def clean_message_type(self) -> str:
+        """Store equivalent patterns in one form, so that the unique constraint finds duplicates."""
+        pattern = re.sub(r"\*+", "*", self.cleaned_data["message_type"])
+        return "" if pattern == "*" else pattern
+
+    def clean(self) -> None:
+        super().clean()
+        if self.errors.keys() & {"source", "message_type", "cause"} or "cause" not in self.cleaned_data:
+            return
+        source, cause = self.cleaned_data["source"], self.cleaned_data["cause"]
+        if not cause and self.cleaned_data["is_automatic"]:
+            message = (
+                "An automatic policy needs a cause, because some failures are not safe to repeat. Choose “imported”"
+                " for a connector or a remote source, and usually “attempts exhausted” for a queue."
+            )
+            self.add_error("cause", ValidationError(message, code="required"))
+        elif not (cause or source or self.cleaned_data["message_type"]):
+            self.add_error("cause", ValidationError("Enter a source, a message type or a cause.", code="required"))
+        elif source and cause and (source in SOURCES) == (cause == Cause.IMPORTED):
+            message = (
+                "No letter would match. The letters of connectors and remote sources have the cause “imported”, and"
+                " those of queues have the other causes."
+            )
+            self.add_error("cause", ValidationError(message, code="no_match"))
 
     def is_valid(self) -> bool:
         is_valid = super().is_valid()
@@ -45,8 +86,12 @@ class PolicyForm(OptimisticLockForm):
             "exhausted_action": "After the last recovery fails",
         }
         help_texts = {
-            "cause": "Why the message was dead-lettered.",
-            "failure_reason": "Leave empty to match any reason. A policy with a matching reason takes precedence.",
+            "message_type": (
+                "A type or a task name, in which * matches any text, such as mail.*. Case matters. Leave empty for all"
+                " types. The most specific policy applies: by message type, then source, then cause, then reason."
+            ),
+            "cause": "Why the message was dead-lettered. A manual policy can leave it empty to match any cause.",
+            "failure_reason": "Leave empty to match any reason.",
             "is_automatic": "If unchecked, matching letters stay open until they are recovered manually.",
             "max_recoveries": "Number of automatic recoveries before a letter is held or given up.",
             "cooldown_seconds": "Delay before the first automatic recovery. It doubles after each one.",
@@ -59,10 +104,13 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
     audit_name = "policy"
     required_permissions = (permissions.VIEW, permissions.RECOVER)  # A change can make existing letters due.
+    has_sources = True
     form = PolicyForm
-    ordering = ("cause", "id")
+    ordering = ("-message_type", "-source", "cause", "id")
     list_display = (
         "name",
+        "source_name",
+        "message_type",
         "cause",
         "failure_reason",
         "is_automatic",
@@ -70,6 +118,17 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         "cooldown_seconds",
         "exhausted_action",
     )
+
+    @admin.display(description="source", ordering="source")
+    def source_name(self, policy: RecoveryPolicy) -> str | None:
+        return describe_sources([policy.source]) if policy.source else None
+
+    def get_sources(self, obj: RecoveryPolicy) -> list[str] | None:
+        return [obj.source] if obj.source else None
+
+    def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
+        # With the column's default of 0, a policy that is meant to opt in would hold its letters.
+        return {"max_recoveries": 3, **super().get_changeform_initial_data(request)}
 
     def apply_side_effects(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
         change = PolicyChange(before=before, after=after)

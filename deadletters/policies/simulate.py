@@ -28,6 +28,7 @@ class Effect(StrEnum):
 
     DUE = "would become due now"
     LATER = "would be recovered later"
+    AWAITS_HANDLER = "would wait for a handler"
     GIVEN_UP = "would be given up"
     HELD = "would be held"
     MANUAL = "would no longer be automatic"
@@ -37,6 +38,7 @@ Effects = Mapping[UUID, Effect | None]
 
 _EFFECT_BY_DECISION = {
     Decision.DUE: Effect.DUE,
+    Decision.AWAITS_HANDLER: Effect.AWAITS_HANDLER,
     Decision.GIVEN_UP: Effect.GIVEN_UP,
     Decision.HELD: Effect.HELD,
     Decision.MANUAL: Effect.MANUAL,

@@ -20,7 +20,7 @@ from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
-from deadletters.models import ConnectorState, RemoteSource, SourceWorker
+from deadletters.models import ConnectorState, RecoveryPolicy, RemoteSource, SourceWorker
 
 GRACE_HOURS = 24
 MAX_GRACE_HOURS = 30 * 24
@@ -97,12 +97,20 @@ def revoke_tokens(*, user: Any, name: str, token_id: int | None = None, reason: 
 
 @transaction.atomic
 def remove_source(*, user: Any, name: str, reason: str = "") -> None:
-    """Delete a source with its tokens and workers. Its letters stay, and can be recovered if it is added again."""
+    """Delete a source with its tokens and workers. Its letters stay, and can be recovered if it is added again.
+
+    Its policies become manual, because the next source with this name may be another service.
+    """
     actor = log.authorize(user, permissions.REMOVE_SOURCE, sources=[name])
     _lock(name).delete()
     claims.end_abandoned(MAX_REOPENED)
     SourceWorker.objects.filter(source=name).delete()
     ConnectorState.objects.filter(name=name, imported_count=0).delete()
+    for policy in RecoveryPolicy.objects.select_for_update().filter(source=name, is_automatic=True).order_by("pk"):
+        before = {"id": policy.pk, "name": policy.name, "source": name, "is_automatic": True}
+        policy.is_automatic = False
+        policy.save(update_fields=["is_automatic"])
+        log.record(actor=actor, action="policy_changed", before=before, after={**before, "is_automatic": False})
     log.record(actor=actor, action="source_remove", before={"source": name}, reason=reason)
 
 

@@ -6,7 +6,15 @@ from datetime import datetime
 from django.db.models import TextChoices
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.models import DeadLetter, Disposition, ItemState, RecoveryItem, RecoveryStatus, RunState
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    ItemState,
+    RecoveryItem,
+    RecoveryPolicy,
+    RecoveryStatus,
+    RunState,
+)
 from deadletters.policies.decisions import Decision, decide
 from deadletters.recovery import missing_handlers, scheduler
 
@@ -41,15 +49,23 @@ _STATE_BY_DECISION = {
     Decision.MANUAL: RetryState.MANUAL,
     Decision.UNSUPPORTED: RetryState.UNSUPPORTED,
 }
+_POLICY_STATES = (RetryState.SCHEDULED, RetryState.DUE, RetryState.SUSPENDED, RetryState.MANUAL, RetryState.EXHAUSTED)
 
 
 @dataclass(frozen=True, kw_only=True)
 class NextRetry:
-    """A letter's retry state. If the retry is scheduled, `at` is its earliest time and `limit` the policy's limit."""
+    """A letter's retry state.
+
+    Attributes:
+        at: The earliest time of a scheduled retry.
+        limit: The policy's limit, if a retry is scheduled.
+        policy: The letter's policy, if the state follows from it.
+    """
 
     state: RetryState
     at: datetime | None = None
     limit: int | None = None
+    policy: RecoveryPolicy | None = None
 
 
 def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
@@ -84,5 +100,11 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
     elif row.next_recovery_at <= now:
         state = RetryState.DUE
     else:
-        return NextRetry(state=RetryState.SCHEDULED, at=row.next_recovery_at, limit=row.max_recoveries)
-    return NextRetry(state=state)
+        state = RetryState.SCHEDULED
+
+    policy = None
+    if row.policy_id and state in _POLICY_STATES and row.decision not in (Decision.REQUESTED, Decision.AWAITS_HANDLER):
+        policy = RecoveryPolicy.objects.filter(pk=row.policy_id).first()
+    if state is RetryState.SCHEDULED:
+        return NextRetry(state=state, at=row.next_recovery_at, limit=row.max_recoveries, policy=policy)
+    return NextRetry(state=state, policy=policy)

@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus
 from deadletters.recovery import builds, missing_handlers
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import heartbeat
@@ -62,3 +62,11 @@ def test_ineligible_letter_is_not_recovered(source, model, fields):
     assert model.objects.update(**fields)
 
     assert missing_handlers.start_recovery() is None
+
+
+def test_letter_that_a_policy_opts_out_is_not_recovered(source):
+    policy = RecoveryPolicy.objects.create(message_type=DeadLetter.objects.get().message_type, is_automatic=False)
+    assert missing_handlers.start_recovery() is None
+
+    policy.delete()
+    assert missing_handlers.start_recovery()

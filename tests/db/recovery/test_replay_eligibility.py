@@ -56,6 +56,15 @@ def test_open_letter_from_an_old_build_is_eligible(group):
     assert is_replayed(group)
 
 
+def test_replay_follows_the_policy_for_the_type(group):
+    create_group_letter()
+    RecoveryPolicy.objects.create(message_type="shop.*", is_automatic=False)
+    assert not is_replayed(group)
+
+    RecoveryPolicy.objects.create(message_type=TYPE, source="wh_inbox", cause="attempts_exhausted")
+    assert is_replayed(group)
+
+
 LATER, BEFORE = timezone.now() + timedelta(days=1), timezone.now() - timedelta(days=1)
 LETTERS = {
     "held by its policy": ({"status": RecoveryStatus.HELD}, True),

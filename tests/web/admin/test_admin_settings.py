@@ -6,13 +6,14 @@ from django.urls import reverse
 from django_celery_beat.models import IntervalSchedule, PeriodicTask
 
 from deadletters.audit import log
-from deadletters.models import LegalHold, OperatorAction, PolicyUpdateJob, RecoveryPolicy
+from deadletters.models import LegalHold, OperatorAction, PolicyUpdateJob, RecoveryPolicy, RemoteSource
 from deadletters.policies import apply
 from queues.models import SourcePause
 from tests.support.admin_rows import admin_url
+from tests.support.connectors import MemoryConnector
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_text, select, select_one
-from tests.support.scheduling import create_grouped_letter
+from tests.support.scheduling import create_grouped_letter, refreshed
 
 pytestmark = pytest.mark.django_db
 
@@ -340,6 +341,53 @@ def test_new_policy_can_be_simulated(staff_client):
 
     assert response.context["simulation"].as_json()["counts"] == {"held": 1}
     assert not RecoveryPolicy.objects.filter(failure_reason=8).exists()
+
+
+NEW_POLICY = {"name": "ours", "max_recoveries": 3, "cooldown_seconds": 60, "exhausted_action": "hold"}
+
+
+@pytest.mark.parametrize(
+    ("values", "field", "code"),
+    [
+        ({"source": "shpo"}, "source", "invalid_choice"),
+        ({"source": "broker"}, "source", "invalid_choice"),
+        ({"message_type": "mail.*", "is_automatic": "on"}, "cause", "required"),
+        ({"message_type": "*"}, "cause", "required"),
+        ({"source": "shop", "cause": "attempts_exhausted"}, "cause", "no_match"),
+        ({"source": "wh_inbox", "cause": "imported"}, "cause", "no_match"),
+        ({"message_type": " billing.** "}, "__all__", "unique_together"),
+        ({"message_type": "a" * 501}, "message_type", "max_length"),
+        ({"message_type": "a\0"}, "message_type", "null_characters_not_allowed"),
+    ],
+)
+def test_invalid_scope_is_rejected(staff_client, values, field, code):
+    RemoteSource.objects.create(name="shop")
+    RecoveryPolicy.objects.create(name="never", message_type="billing.*", is_automatic=False)
+
+    form = staff_client.post(admin_url(RecoveryPolicy, "add"), NEW_POLICY | values).context["adminform"].form
+
+    assert [(name, error.code) for name, errors in form.errors.as_data().items() for error in errors] == [(field, code)]
+
+
+def test_opting_in_schedules_the_existing_letters_of_a_source(staff_client):
+    RemoteSource.objects.create(name="shop")
+    letters = [MemoryConnector(source).add(identity=source, type="mail.send") for source in ("shop", "crm")]
+    scope = {"source": "shop", "message_type": "mail.*", "cause": "imported"}
+
+    staff_client.post(admin_url(RecoveryPolicy, "add"), {**NEW_POLICY, **scope, "is_automatic": "on"})
+    apply.process_updates(seconds=60)
+
+    assert scope.items() <= last_action().after.items()
+    assert last_action().after["letters"]["counts"] == {"later": 1}
+    assert [bool(refreshed(letter).next_recovery_at) for letter in letters] == [True, False]
+
+
+def test_policy_of_a_removed_source_can_be_edited(staff_client):
+    policy = RecoveryPolicy.objects.create(name="ours", source="retired", is_automatic=False)
+
+    data = get_policy_data(staff_client, policy, name="theirs")
+
+    assert staff_client.post(admin_url(RecoveryPolicy, "change", policy.pk), data).status_code == 302
 
 
 def test_policy_pages_have_no_inline_code(staff_client):

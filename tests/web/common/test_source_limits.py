@@ -221,7 +221,6 @@ def test_admin_changes_no_row_of_another_source(signed_in):
         selection = {"action": "delete_selected", "_selected_action": rows[model], "post": "yes"}
         client.post(admin_url(model, "changelist"), selection)
         assert model._base_manager.filter(pk=rows[model]).exists(), model
-    assert client.get(admin_url(RecoveryPolicy, "add")).status_code == 403
     assert set(OperatorAction.objects.values_list("action", flat=True)) == {"denied"}
 
 
@@ -241,6 +240,18 @@ def test_admin_adds_only_rows_of_own_sources(signed_in, member, settings):
     assert [add(AlertRule, **rule, source=source) for source in ("", OUTBOX, INBOX)] == [403, 403, 302]
     url = admin_url(AlertRule, "change", AlertRule.objects.get().pk)
     assert client.post(url, {**rule, "source": ""}).status_code == 403
+    policy = {
+        "name": "ours",
+        "message_type": "a.*",
+        "max_recoveries": 0,
+        "cooldown_seconds": 0,
+        "exhausted_action": "hold",
+    }
+    assert [add(RecoveryPolicy, **policy, source=source) for source in ("", OUTBOX, INBOX)] == [403, 403, 302]
+    policy_id = RecoveryPolicy.objects.get(name="ours").pk
+    url = admin_url(RecoveryPolicy, "change", policy_id)
+    assert [client.post(url, {**policy, "source": source}).status_code for source in ("", INBOX)] == [403, 302]
+    assert client.post(admin_url(RecoveryPolicy, "delete", policy_id), {"post": "yes"}).status_code == 302
 
 
 def test_commands_change_nothing_of_another_source(stranger, tmp_path):

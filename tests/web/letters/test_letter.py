@@ -10,7 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.groups import rollup
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus, RunState
 from deadletters.parsing import json_display
 from queues.core.outcomes import FailureReason
 from tests.support.factories import NOON, create_letter, create_run
@@ -194,6 +194,16 @@ def test_envelope_without_event_data_is_shown_whole(page):
 )
 def test_next_retry_is_explained(page, fields, state):
     assert select_one(open_letter(page, create_letter(**fields)), "[data-retry]")["data-retry"] == state
+
+
+def test_next_retry_names_the_policy(page):
+    RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", is_automatic=False)
+
+    for message_type, name in (("billing.charge", "Never billing"), ("mail.send", "any other reason")):
+        response = open_letter(page, create_letter(message_type=message_type, next_recovery_at=NOON))
+        assert name in select_one(response, "[data-retry] [data-policy]").get_text()
+    requested = create_letter(operator_disposition=Disposition.RETRY_NOW)
+    assert not select(open_letter(page, requested), "[data-policy]")
 
 
 @pytest.mark.parametrize("field", ["next_recovery_at", "muted_until"])
