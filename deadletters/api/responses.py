@@ -27,7 +27,7 @@ from deadletters.parsing.masked_json import dump_json
 log = structlog.get_logger(__name__)
 
 RETRY_AFTER_SECONDS = 10
-STATE_CONFLICTS = {"wrong_status", "has_warnings", "ended", "not_ready", "not_running", "not_paused"}
+STATE_CONFLICTS = {"wrong_status", "has_warnings", "ended", "not_ready", "not_running", "not_paused", "not_waiting"}
 """The codes of the services' validation errors that blame the state of a record rather than the request."""
 
 

@@ -18,6 +18,7 @@ from deadletters.connectors.storage import ImportOutcome
 from deadletters.filters import DISPOSITIONS, STATUSES
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.models import GroupState, ItemState, RunKind, RunState
+from deadletters.recovery.waits import WaitKind
 
 
 class FieldError(Serializer):
@@ -174,6 +175,21 @@ class Run(Serializer):
     starts_at = DateTimeField(allow_null=True)
     started_at = DateTimeField(allow_null=True)
     finished_at = DateTimeField(allow_null=True)
+
+
+class RunWait(Serializer):
+    kind = ChoiceField(WaitKind.values)
+    message = CharField()
+    can_end = BooleanField()
+    letters = IntegerField(help_text="The number of letters without an outcome.")
+    dead_letter_ids = ListField(child=UUIDField(), help_text="The oldest of those letters.")
+    since = DateTimeField()
+    until = DateTimeField(allow_null=True, help_text="When the wait ends at the latest.")
+    next_send_at = DateTimeField(allow_null=True, help_text="When an extra letter is sent if no outcome arrives.")
+
+
+class RunStatus(Run):
+    waiting_for = RunWait(allow_null=True)
 
 
 class RunItem(Serializer):

@@ -24,6 +24,7 @@ endpoints = [
     path("runs/<uuid:run_id>/start/", views.RunStart.as_view(), name="run_start"),
     path("runs/<uuid:run_id>/pause/", views.RunPause.as_view(), name="run_pause"),
     path("runs/<uuid:run_id>/resume/", views.RunResume.as_view(), name="run_resume"),
+    path("runs/<uuid:run_id>/end-wait/", views.RunEndWait.as_view(), name="run_end_wait"),
     path("runs/<uuid:run_id>/stop/", views.RunStop.as_view(), name="run_stop"),
     path("sources/<str:source>/letters/", views.SourceLetters.as_view(), name="source_letters"),
     path("receipts/", views.Receipts.as_view(), name="receipts"),

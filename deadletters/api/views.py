@@ -44,6 +44,7 @@ from deadletters.models import DeadLetter, DeadLetterSubject, Note
 from deadletters.recovery import services as run_services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
+from deadletters.recovery.waits import get_wait
 from deadletters.reports import export_letters, export_queries, export_records, subjects
 from deadletters.reports.export_formats import format_time
 from queues.core.exceptions import PayloadUnreadable
@@ -216,16 +217,16 @@ class RunList(Endpoint):
         page = runs.list_runs(filters)
         return _serialize_page(page, (export_records.serialize_run(row.run, row.totals) for row in page.rows))
 
-    @Operation(id="prepare_run", permissions=CAN_RECOVER, body=bodies.NewRun, response=shapes.Run, status=CREATED)
+    @Operation(id="prepare_run", permissions=CAN_RECOVER, body=bodies.NewRun, response=shapes.RunStatus, status=CREATED)
     def post(self, request: Request, data: JSON) -> JSON:
         """Select letters for a run. Nothing is sent until the run is `ready` and you start it."""
         return _serialize_run(run_services.prepare(user=request.user, **data))
 
 
 class RunDetail(Endpoint):
-    @Operation(id="get_run", response=shapes.Run)
+    @Operation(id="get_run", response=shapes.RunStatus)
     def get(self, _request: Request, run_id: UUID) -> JSON:
-        """Read a run's state and totals."""
+        """Read a run's state and totals, and what it is waiting for."""
         return _serialize_run(run_id)
 
 
@@ -238,7 +239,7 @@ class RunItems(Endpoint):
 
 
 class RunStart(Endpoint):
-    @Operation(id="start_run", permissions=CAN_RECOVER, body=bodies.RunStart, response=shapes.Run)
+    @Operation(id="start_run", permissions=CAN_RECOVER, body=bodies.RunStart, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Start a run that is `ready`."""
         plan = Plan(**data.pop("plan", {}))
@@ -247,7 +248,7 @@ class RunStart(Endpoint):
 
 
 class RunPause(Endpoint):
-    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.Run)
+    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Pause a run. Letters in flight still complete."""
         run_services.pause(user=request.user, run_id=run_id, **data)
@@ -255,15 +256,23 @@ class RunPause(Endpoint):
 
 
 class RunResume(Endpoint):
-    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.Run)
+    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Resume a paused run."""
         run_services.resume(user=request.user, run_id=run_id, **data)
         return _serialize_run(run_id)
 
 
+class RunEndWait(Endpoint):
+    @Operation(id="end_run_wait", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
+    def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
+        """End the wait in `waiting_for`. Letters without an outcome time out, and a late outcome still counts."""
+        run_services.end_wait(user=request.user, run_id=run_id, **data)
+        return _serialize_run(run_id)
+
+
 class RunStop(Endpoint):
-    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.Run)
+    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Stop a run, or discard one that has not started. Unsent letters are skipped."""
         run_services.stop(user=request.user, run_id=run_id, **data)
@@ -324,7 +333,8 @@ def _serialize_group(group_id: UUID) -> JSON:
 
 
 def _serialize_run(run_id: UUID) -> JSON:
-    return export_records.serialize_run(runs.get_run(run_id), runs.count_items(run_id))
+    run = runs.get_run(run_id)
+    return export_records.serialize_run_status(run, runs.count_items(run_id), get_wait(run))
 
 
 def _list_notes(filters: NoteFilter, **target: Any) -> JSON:

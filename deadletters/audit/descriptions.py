@@ -90,6 +90,7 @@ ACTIONS = {
     "run_start": (gettext_lazy("Start run"), gettext_lazy("Started the run")),
     "run_pause": (gettext_lazy("Pause run"), gettext_lazy("Paused the run")),
     "run_resume": (gettext_lazy("Resume run"), gettext_lazy("Resumed the run")),
+    "run_end_wait": (gettext_lazy("End wait"), gettext_lazy("Ended the run's wait")),
     "run_stop": (gettext_lazy("Stop run"), gettext_lazy("Stopped the run")),
     "run_now": (gettext_lazy("Run now"), gettext_lazy("Requested immediate delivery")),
     "stop": (gettext_lazy("Stop message"), gettext_lazy("Stopped the message")),
@@ -168,7 +169,7 @@ def describe(action: OperatorAction) -> str:
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
-    if code in ("bulk_triage", "run_start", "run_stop", "download_payload"):
+    if code in ("bulk_triage", "run_start", "run_end_wait", "run_stop", "download_payload"):
         return ", ".join([summary, *_format_counts(after)])
     return summary
 

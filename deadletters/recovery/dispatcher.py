@@ -11,18 +11,16 @@ from uuid import UUID
 import structlog
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.db.models import F, Max, Q, QuerySet
+from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import translation
 
-from deadletters.conf import conf
-from deadletters.connectors.registry import get_connectors
 from deadletters.core.exceptions import error_message
 from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
+from deadletters.models import RecoveryRun, RunState
 from deadletters.models.reasons import StopReason
 from deadletters.parsing.patches import Patch
-from deadletters.recovery import patching, store
+from deadletters.recovery import patching, store, waits
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.snapshot import take_snapshot
 from deadletters.recovery.window import ItemCounts
@@ -150,22 +148,10 @@ def _finish_observation(run: RecoveryRun, plan: Plan) -> bool:
 
     Stops the run if a connector has still not completed an import after the plan's timeout.
     """
-    canaries = run.items.filter(state=ItemState.REDELIVERED)
-    redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
-    if redelivered_at is None:
-        return True
-    observed_until = redelivered_at + timedelta(seconds=conf().observation_seconds)
-    now = database_now()
-    if now < observed_until:
-        return False
-    sources = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id")).values_list("source_table", flat=True)
-    connectors = get_connectors()
-    polled = {source for source in sources if source in connectors and connectors[source].polls}
-    imported = ConnectorState.objects.filter(caught_up_at__gte=observed_until).values_list("name", flat=True)
-    unobserved = polled - set(imported)
-    if unobserved and now > observed_until + timedelta(seconds=plan.deadline_seconds):
-        store.set_stop_reason(run.pk, StopReason.CANARY_UNOBSERVED, connector=min(unobserved))
-    return not unobserved
+    wait = waits.get_observation(run, plan)
+    if wait and wait.connector and wait.until and database_now() > wait.until:
+        store.set_stop_reason(run.pk, StopReason.CANARY_UNOBSERVED, connector=wait.connector)
+    return wait is None
 
 
 def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:

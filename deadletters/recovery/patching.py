@@ -11,7 +11,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, DataError, IntegrityError, transaction
-from django.db.models import F
+from django.db.models import F, QuerySet
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor
@@ -95,10 +95,8 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
     A stream has one letter in flight at a time. If that letter fails again, its successors have not been edited.
     """
     patch = Patch(run.patch)
-    busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
-    waiting = run.items.filter(state=ItemState.WAITING).exclude(stream_id__in=busy_streams)
     first_by_stream: dict[UUID, RecoveryItem] = {}
-    for item in waiting.order_by("-is_canary", "position")[: min(limit, MAX_ITEMS_PER_STEP)]:
+    for item in get_sendable_items(run).order_by("-is_canary", "position")[: min(limit, MAX_ITEMS_PER_STEP)]:
         first_by_stream.setdefault(item.stream_id or item.pk, item)
     items = list(first_by_stream.values())
     if not store.lock_groups([item.pk for item in items]):
@@ -115,6 +113,12 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
         except (DataError, IntegrityError) as error:
             _skip(item, ItemReason.BROKEN, {"sqlstate": getattr(error.__cause__, "sqlstate", None)})
     return sent, len(items) - sent.total()
+
+
+def get_sendable_items(run: RecoveryRun) -> QuerySet[RecoveryItem]:
+    """Return the waiting items whose stream has no letter in flight."""
+    busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
+    return run.items.filter(state=ItemState.WAITING).exclude(stream_id__in=busy_streams)
 
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:

@@ -98,8 +98,6 @@ class Progress:
                 "count": f"{self.completed:,}",
                 "total": f"{size:,}",
             }
-            if self.counts.get(ItemState.REDELIVERED) and self.waiting and not self.in_flight:
-                text = _("%(progress)s. Waiting to see whether they fail again") % {"progress": text}
         else:
             text = _("%(count)s of %(total)s dispatched") % {
                 "count": f"{self.total - self.waiting:,}",

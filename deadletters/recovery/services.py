@@ -31,7 +31,9 @@ from deadletters.recovery import snapshot, store
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
+from deadletters.recovery.waits import WaitKind, get_wait
 from queues.core.redaction import mask_text
+from queues.store.controls import database_now
 
 CONFIRM_ABOVE = 100
 """Starting a larger run requires the user to confirm the number of letters."""
@@ -182,6 +184,31 @@ def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
     refilled_at = Now() if run.started_at else None
     store.update_run(run_id, state=state, rate_tokens=0, rate_refilled_at=refilled_at, failing_since=None)
     _audit_and_wake(actor, run, "run_resume", {"state": state}, reason)
+
+
+@transaction.atomic
+def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | None = None) -> None:
+    """Let a run continue without what it is waiting for: its start time, the observation of its canary, or outcomes.
+
+    Letters without an outcome time out, but count neither as failures nor as successes. So other letters replace
+    such canaries, and the run never passes its canary because of them.
+
+    `seen_at` is when the user saw the wait. A later wait, and letters that were sent later, are not affected.
+    """
+    actor, run = _authorize_and_lock(user, run_id)
+    wait, seen_at = get_wait(run), seen_at or database_now()
+    if not (wait and wait.can_end and wait.since <= seen_at):
+        raise _state_error(_("The run has no wait that can be ended."), "not_waiting")
+    details: dict[str, Any] = {"wait": wait.kind.value}
+    if wait.kind == WaitKind.START:
+        store.update_run(run_id, starts_at=Now())
+    elif wait.kind in (WaitKind.OBSERVATION, WaitKind.IMPORT):
+        store.update_run(run_id, has_passed_canary=True)
+    else:
+        details["letters"] = store.time_out_items(run_id, seen_at)
+        if not details["letters"]:
+            raise _state_error(_("The letters are being changed. Try again."), "not_waiting")
+    _audit_and_wake(actor, run, "run_end_wait", details, reason)
 
 
 @transaction.atomic

@@ -1,6 +1,6 @@
 """Write recovery runs and their items. The caller must have locked the run."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -14,6 +14,7 @@ from deadletters.models.reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
 
 SKIP_BATCH_SIZE = 5_000
+MAX_ENDED_ITEMS = 10_000
 LOCKED_RETRY_SECONDS = 0.2
 
 _MARK_CANARIES_SQL = """
@@ -113,6 +114,14 @@ def skip_waiting_items(run_id: UUID) -> int:
     waiting = RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING).order_by("position")
     batch = RecoveryItem.objects.filter(pk__in=waiting.values("pk")[:SKIP_BATCH_SIZE])
     return batch.update(state=ItemState.SKIPPED, reason=ItemReason.RUN_STOPPED, ended_at=Now())
+
+
+def time_out_items(run_id: UUID, sent_by: datetime) -> int:
+    """Stop waiting for up to `MAX_ENDED_ITEMS` items in flight, and return their number. They are not failures."""
+    params: list[Any] = [run_id, sent_by, MAX_ENDED_ITEMS]
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT deadletters_end_wait(%s, %s, %s)", params)
+        return int(cursor.fetchone()[0])
 
 
 def withdraw_blocked_items(run_id: UUID) -> None:

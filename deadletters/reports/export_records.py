@@ -6,6 +6,7 @@ from typing import Any
 from deadletters.filters import STATUSES
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import RecoveryItem, RecoveryRun
+from deadletters.recovery.waits import Wait
 from deadletters.reports.export_formats import format_time
 from deadletters.reports.export_letters import DISPOSITION_NAMES
 from deadletters.reports.subjects import SubjectRow
@@ -69,6 +70,19 @@ def serialize_run(run: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]
         "build": run.generation,
         **_serialize_times(run, "created_at", "snapshot_at", "starts_at", "started_at", "finished_at"),
     }
+
+
+def serialize_run_status(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) -> dict[str, Any]:
+    """Serialize a run together with what it is waiting for."""
+    waiting_for = wait and {
+        "kind": wait.kind.value,
+        "message": mask_text(wait.describe()),
+        "can_end": wait.can_end,
+        "letters": wait.count,
+        "dead_letter_ids": [str(letter_id) for letter_id in wait.letter_ids],
+        **_serialize_times(wait, "since", "until", "next_send_at"),
+    }
+    return {**serialize_run(run, totals), "waiting_for": waiting_for}
 
 
 def serialize_item(item: RecoveryItem) -> dict[str, Any]:

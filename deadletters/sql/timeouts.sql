@@ -73,6 +73,15 @@ LANGUAGE sql AS $$
      WHERE dead_letter_id = ANY (p_letters) AND state = 'sent';
 $$;
 
+-- Skips the unsent items that follow these letters' sent items in their runs and streams. Locks: items.
+CREATE FUNCTION deadletters_skip_successors(p_letters uuid[], p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE deadletters_recovery_items i SET state = 'skipped', ended_at = p_now, reason = 'predecessor_timed_out'
+     WHERE i.state = 'waiting' AND i.stream_id IS NOT NULL AND (i.run_id, i.stream_id) IN (
+           SELECT overdue.run_id, overdue.stream_id FROM deadletters_recovery_items overdue
+            WHERE overdue.dead_letter_id = ANY (p_letters) AND overdue.state = 'sent');
+END $$;
+
 -- Times out up to p_limit items that are past their deadline, and skips the unsent items of the same streams.
 -- The messages stay queued, no longer restricted to one build, and a late outcome is still recorded.
 --
@@ -96,10 +105,7 @@ BEGIN
      WHERE dead_letter_id = ANY (v_letters) AND processed_at IS NULL AND only_generation IS NOT NULL;
     UPDATE wh_perspective_events SET only_generation = NULL
      WHERE dead_letter_id = ANY (v_letters) AND processed_at IS NULL AND only_generation IS NOT NULL;
-    UPDATE deadletters_recovery_items i SET state = 'skipped', ended_at = p_now, reason = 'predecessor_timed_out'
-     WHERE i.state = 'waiting' AND i.stream_id IS NOT NULL AND (i.run_id, i.stream_id) IN (
-           SELECT overdue.run_id, overdue.stream_id FROM deadletters_recovery_items overdue
-            WHERE overdue.dead_letter_id = ANY (v_letters) AND overdue.state = 'sent');
+    PERFORM deadletters_skip_successors(v_letters, p_now);
     PERFORM deadletters_record_timeouts(v_letters, '', p_now);
     RETURN cardinality(v_letters);
 END $$;
@@ -123,6 +129,33 @@ CREATE FUNCTION deadletters_hold_timed_out(
     SELECT deadletters_record_timeouts(p_letters, p_reason, p_now);
     SELECT cardinality(p_letters);
 $$;
+
+-- Times out up to p_limit items of a run that were sent by p_sent_by, oldest first, because an operator asked for that.
+-- Queued messages stay queued. Letters that wait for a receipt are held. A late outcome is still recorded.
+--
+-- Returns the number of items. Locks: letters, streams, then items and occurrences. The caller has locked the run.
+CREATE FUNCTION deadletters_end_wait(
+    p_run uuid, p_sent_by timestamptz, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS integer LANGUAGE plpgsql AS $$
+DECLARE
+    v_letters uuid[] := ARRAY(
+        SELECT i.dead_letter_id FROM deadletters_recovery_items i
+         WHERE i.run_id = p_run AND i.state = 'sent' AND i.sent_at <= p_sent_by ORDER BY i.sent_at LIMIT p_limit);
+BEGIN
+    v_letters := ARRAY(
+        SELECT i.dead_letter_id FROM deadletters_recovery_items i
+         WHERE i.run_id = p_run AND i.state = 'sent' AND i.dead_letter_id = ANY (v_letters)
+           AND (EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id FOR UPDATE SKIP LOCKED)
+                OR NOT EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id))
+           FOR UPDATE SKIP LOCKED);
+    PERFORM deadletters_skip_successors(v_letters, p_now);
+    PERFORM deadletters_hold_timed_out(ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.dead_letter_id = ANY (v_letters) AND l.recovery_status = {{RecoveryStatus.RECOVERING}}
+           AND l.redelivered_at IS NOT NULL), p_now, 'wait_ended');
+    PERFORM deadletters_record_timeouts(v_letters, 'wait_ended', p_now);
+    RETURN cardinality(v_letters);
+END $$;
 
 -- Times out up to p_limit recoveries whose message has waited longer than p_timeout for a drainer. The message is
 -- removed from its queue, so the held letter can safely be edited, recovered or given up. In a run, p_timeout

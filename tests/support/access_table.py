@@ -141,6 +141,7 @@ API_RULES = {
     "run_start": {"POST": _RECOVER},
     "run_pause": {"POST": _RECOVER},
     "run_resume": {"POST": _RECOVER},
+    "run_end_wait": {"POST": _RECOVER},
     "run_stop": {"POST": _RECOVER},
     "source_letters": {"POST": {permissions.REPORT}},
     "receipts": {"POST": {permissions.REPORT}},

@@ -27,7 +27,8 @@ from deadletters.models import RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
-from deadletters.reports.export_records import serialize_item, serialize_run
+from deadletters.recovery.waits import Wait, get_wait
+from deadletters.reports.export_records import serialize_item, serialize_run, serialize_run_status
 from queues.core.redaction import mask_text
 
 MAX_ROWS = 1_000_000
@@ -63,6 +64,7 @@ def register(subparsers: Any) -> None:
     for name, service, description in (
         ("pause", services.pause, "stop sending letters until the run is resumed"),
         ("resume", services.resume, "resume a paused run"),
+        ("end-wait", services.end_wait, "let a run continue without what it is waiting for"),
         ("stop", services.stop, "stop a run permanently, or cancel one that has not started"),
     ):
         add_comment_option(add_run_action(name, partial(handle_state_change, service=service), description))
@@ -81,15 +83,15 @@ def handle_list(context: Context) -> int:
 def handle_show(context: Context) -> int:
     authorize(context.user, permissions.VIEW)
     run = runs.get_run(context.options.run_id)
-    totals = runs.count_items(run.run_id)
-    lines, reasons = [_format_run(run, totals)], []
+    totals, wait = runs.count_items(run.run_id), get_wait(run)
+    lines, reasons = [_format_run(run, totals, wait)], []
     for state, reason, count in runs.count_reasons(run.run_id):
         reasons.append({"state": state, "reason": reason, "count": count})
         lines.append(f"  {count:,} {STATE_LABELS[state]}: {reason}")
     lines += [f"  Warning: {mask_text(warning)}" for warning in run.warnings]
     if new_matches := runs.count_new_matches(run):
         lines.append(f"  Newer matching letters, not included in this run: {new_matches:,}")
-    result = {**serialize_run(run, totals), "reasons": reasons, "new_matches": new_matches}
+    result = {**serialize_run_status(run, totals, wait), "reasons": reasons, "new_matches": new_matches}
     context.write_result(result, "\n".join(lines))
     return SUCCESS
 
@@ -127,7 +129,8 @@ def handle_state_change(context: Context, *, service: Callable[..., None]) -> in
 def write_run(context: Context, run_id: UUID) -> None:
     """Print the current state of a run."""
     run, totals = runs.get_run(run_id), runs.count_items(run_id)
-    context.write_result(serialize_run(run, totals), _format_run(run, totals))
+    wait = get_wait(run)
+    context.write_result(serialize_run_status(run, totals, wait), _format_run(run, totals, wait))
 
 
 def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:
@@ -146,10 +149,15 @@ def _iter_rows(get_page: Callable[[FilterT], CursorPage[RowT]], filters: FilterT
         yield from page.rows
 
 
-def _format_run(run: RecoveryRun, totals: Mapping[str, int]) -> str:
+def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) -> str:
     counts = ", ".join(f"{totals[state]:,} {STATE_LABELS[state]}" for state in DISPLAY_ORDER if totals.get(state))
-    return (
-        f"Run {run.run_id}: {describe_progress(run, totals)}\n"
-        f"  {run.scope_label}, by {run.actor}\n"
-        f"  {counts or 'no letters'}"
-    )
+    lines = [
+        f"Run {run.run_id}: {describe_progress(run, totals)}",
+        f"  {run.scope_label}, by {run.actor}",
+        f"  {counts or 'no letters'}",
+    ]
+    if wait:
+        until = f" until {wait.until:%Y-%m-%d %H:%M:%S}" if wait.until else ""
+        lines.append(f"  {mask_text(wait.describe())}, since {wait.since:%Y-%m-%d %H:%M:%S}{until} UTC")
+        lines += [f"    {letter_id}" for letter_id in wait.letter_ids]
+    return "\n".join(lines)

@@ -13,6 +13,7 @@ from deadletters.management.subcommands.runs import describe_progress, write_run
 from deadletters.models import RecoveryOutcome, RecoveryRun, RecoveryStatus, RunState
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.queries import runs
+from deadletters.recovery.waits import get_wait
 
 POLL_SECONDS = 1.0
 SNAPSHOT_TIMEOUT_SECONDS = 600
@@ -40,6 +41,8 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
     for _ in _poll(context, context.options.timeout):
         run, totals = runs.get_run(run_id), runs.count_items(run_id)
         progress = describe_progress(run, totals)
+        if wait := get_wait(run):
+            progress = f"{progress}. {wait.describe()}"
         if progress != last_progress:
             context.write_message(progress)
             last_progress = progress

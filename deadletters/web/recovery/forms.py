@@ -124,9 +124,10 @@ class StartForm(VersionedActionForm):
 
 
 class RunActionForm(forms.Form):
-    """The Pause, Resume, Stop and Discard buttons."""
+    """The buttons that control a run. `seen_at` is when the page showed the wait that the user ends."""
 
-    action = forms.ChoiceField(choices=[(name, name) for name in ("pause", "resume", "stop", "discard")])
+    action = forms.ChoiceField(choices=[(name, name) for name in ("pause", "resume", "end_wait", "stop", "discard")])
+    seen_at = forms.DateTimeField(required=False)
     reason = ReasonField()
 
 

@@ -1,6 +1,8 @@
 """Pages and actions of recovery runs: the list, the review before the start, the patch, and the progress."""
 
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from uuid import UUID
@@ -29,6 +31,7 @@ from deadletters.recovery import patching, scheduler, services
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
+from deadletters.recovery.waits import get_wait
 from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response, invalid_request
@@ -38,6 +41,7 @@ from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
 from deadletters.web.recovery.forms import PatchForm, RunActionForm, StartForm
 from queues import heartbeat
+from queues.store.controls import database_now
 
 MAX_INLINE_PREVIEW = 2_000
 """The preview of a larger run loads after the page."""
@@ -145,17 +149,19 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
 @require_permission(permissions.RECOVER)
 @require_POST
 def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
-    """Pause, resume, stop or discard a run. Answers 409 if its state no longer allows that."""
+    """Pause, resume, stop or discard a run, or end its wait. Answers 409 if its state no longer allows that."""
     form = RunActionForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("Unknown action, or the reason is too long. Nothing was changed."))
     action = form.cleaned_data["action"]
-    service, message = {
+    actions: dict[str, tuple[Callable[..., None], str]] = {
         "pause": (services.pause, _("Paused the run. Letters in flight will still complete.")),
         "resume": (services.resume, _("Resumed the run.")),
+        "end_wait": (partial(services.end_wait, seen_at=form.cleaned_data["seen_at"]), _("Ended the wait.")),
         "stop": (services.stop, _("Stopped the run. No more letters will be sent.")),
         "discard": (services.stop, _("Discarded the run. Nothing was sent.")),
-    }[action]
+    }
+    service, message = actions[action]
     with transaction.atomic(), suppress(ValidationError):
         run = get_object_or_404(RecoveryRun.objects.select_for_update(), pk=run_id)
         if action != "discard" or run.starts_at is None:  # Another user may have started it.
@@ -247,8 +253,17 @@ def _get_status(run: RecoveryRun) -> dict[str, Any]:
         and progress.waiting + progress.in_flight > 0
         and all(build.name != run.generation for build in heartbeat.get_live_builds())
     )
-    version = ".".join(map(str, (run.state, run.row_version, is_build_missing, *counts.values())))
-    return {"plan": plan, "progress": progress, "is_build_missing": is_build_missing, "version": version}
+    wait = get_wait(run)
+    wait_state = wait and (wait.kind, *(int(at.timestamp()) for at in (wait.until, wait.next_send_at) if at))
+    version = ".".join(map(str, (run.state, run.row_version, is_build_missing, *counts.values(), *(wait_state or ()))))
+    return {
+        "plan": plan,
+        "progress": progress,
+        "wait": wait,
+        "seen_at": wait and database_now(),
+        "is_build_missing": is_build_missing,
+        "version": version,
+    }
 
 
 def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any], filters: ItemFilter) -> dict[str, Any]:
@@ -271,7 +286,7 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
     }
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:
         context["reasons"] = runs.count_reasons(run.pk)
-    if run.started_at and not status["is_build_missing"]:
+    if run.started_at and not status["is_build_missing"] and (progress.waiting or not status["wait"]):
         elapsed = (now - run.started_at).total_seconds()
         context["seconds_left"] = progress.seconds_left(rate=plan.rate if plan else None, elapsed=elapsed)
     if not progress.is_active and (count := runs.count_new_matches(run)):

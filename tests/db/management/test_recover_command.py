@@ -259,6 +259,17 @@ def test_pause_resume_and_stop(fail_messages):
     assert reasons["run_pause"] == "lunch"
 
 
+def test_show_names_the_letters_that_a_run_waits_for_until_the_wait_is_ended(fail_messages):
+    fail_messages(1)
+    run_id = start_run()
+    dispatch_runs(5)
+
+    assert str(RecoveryItem.objects.get().dead_letter_id) in run("runs", "show", run_id).out
+    (summary,) = parse_json_lines(run("runs", "end-wait", run_id, "--json"))
+    assert (summary["waiting_for"], summary["totals"]["timed_out"]) == (None, 1)
+    assert run("runs", "end-wait", run_id).code == 2
+
+
 def test_start_checks_expected_count(flaky, fail_messages):
     lead = create_user("lead", "Leads")
     letters = fail_messages(3)

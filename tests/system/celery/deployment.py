@@ -155,6 +155,11 @@ class Deployment:
             self.signal_worker(signal_number)
         self._worker.wait(TIMEOUT)
 
+    def kill_worker(self) -> None:
+        """Kill the worker and its pool, as the loss of a host would."""
+        os.killpg(self._worker.pid, signal.SIGKILL)
+        self.stop_worker(None)
+
     def restart_worker(self) -> None:
         self.stop_worker()
         self._worker, self.is_stopped = self._start_worker(), False

@@ -1,11 +1,15 @@
 """A recovery run, whose canaries need the receipts of a real worker."""
 
+from uuid import uuid4
+
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.models import DeadLetter, RecoveryStatus, RunState
+from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_run
+from deadletters.recovery.waits import get_wait
 from tests.support.factories import create_user
 from tests.support.runs import item_counts, start_run
 from tests.support.workers import eventually
@@ -33,3 +37,42 @@ def test_six_letters_are_recovered_by_a_run_with_canaries_in_a_project_with_sent
     assert list(DeadLetter.objects.values_list("recovery_status", flat=True)) == [RecoveryStatus.RECOVERED] * 6
     finished = [record["id"] for record in deployment.ledger.read() if record["event"] == "finished"]
     assert sorted(finished) == sorted(get_task_id(deployment.name, name, "") for name in names)
+
+
+def test_run_continues_past_the_tasks_of_a_killed_worker_and_shows_that_it_waits_for_them(deploy):
+    deployment, user = deploy(Setup("prefork"), CELERY_WORKER_PREFETCH_MULTIPLIER=1), create_user("lea", "Leads")
+    deployment.wait_until_ready()
+    for _ in range(100):
+        deployment.call("send_task", "fail", str(uuid4()), {})
+    eventually(lambda: DeadLetter.objects.count() == 100, "the failures are imported")
+    deployment.fix()
+    run_id = start_run(user, Matching(filters=LetterFilter(type="fail")), Plan())
+
+    def advance():
+        dispatch_runs(5)
+        deployment.call("publish_recoveries")
+        return item_counts(run_id)
+
+    def count_received():
+        return sum(record["event"] == "received" for record in deployment.ledger.read())
+
+    advance()
+    eventually(lambda: item_counts(run_id).get("recovered") == 5, "the canaries succeed")
+    with deployment.pause_tasks():
+        advance()
+        eventually(lambda: count_received() == 111, "three tasks have started and three are prefetched")
+        deployment.kill_worker()
+    deployment.restart_worker()
+
+    eventually(lambda: advance() == {"recovered": 94, "sent": 6}, "the other letters are recovered")
+    wait = get_wait(get_run(run_id))
+    assert (wait.kind, wait.count) == ("outcomes", 6)
+
+    services.end_wait(user=user, run_id=run_id)
+
+    assert advance() == {"recovered": 94, "timed_out": 6}
+    assert get_run(run_id).state == RunState.FINISHED
+    finished = [record["id"] for record in deployment.ledger.read() if record["event"] == "finished"]
+    held = DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD)
+    assert sorted(finished) == sorted(str(letter.source_id) for letter in DeadLetter.objects.exclude(pk__in=held))
+    assert {letter.pk for letter in held} == set(wait.letter_ids)

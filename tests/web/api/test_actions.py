@@ -10,9 +10,9 @@ from django.db import connection
 from django.utils import timezone
 
 from deadletters import tasks
-from deadletters.models import IdempotencyKey, OperatorAction, RecoveryRun, RecoveryStatus
+from deadletters.models import IdempotencyKey, ItemState, OperatorAction, RecoveryRun, RecoveryStatus, RunState
 from tests.support.api import ROOT, APIClient, get_invalid_fields
-from tests.support.factories import create_letter
+from tests.support.factories import create_letter, create_run
 from tests.support.runs import drain_inbox
 from tests.support.workers import database_url
 
@@ -115,6 +115,17 @@ def test_run_is_started_paused_resumed_and_stopped(api, letter):
 
     assert states == ["ready", "paused", "ready", "stopped"]
     assert api.post(f"runs/{run_id}/start/").status_code == 409
+
+
+def test_run_shows_its_wait_until_that_is_ended(api, letter):
+    run = create_run([letter], states=[ItemState.SENT], state=RunState.RUNNING)
+
+    wait = api.get(f"runs/{run.pk}/").json()["waiting_for"]
+    ended = api.post(f"runs/{run.pk}/end-wait/").json()
+
+    assert (wait["kind"], wait["dead_letter_ids"], wait["can_end"]) == ("canary", [str(letter.pk)], True)
+    assert (ended["waiting_for"], ended["totals"]["timed_out"]) == (None, 1)
+    assert api.post(f"runs/{run.pk}/end-wait/").status_code == 409
 
 
 def test_repeated_request_gets_the_first_response(api, letter):

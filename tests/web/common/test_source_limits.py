@@ -189,6 +189,7 @@ def test_api_operation_needs_its_permission_for_the_source():
         ("group_notes", "POST"): (f"groups/{group.pk}/notes/", note),
         ("subject_notes", "POST"): ("subjects/notes/", {"type": "order", "id": "42", **note}),
         ("run_list", "POST"): ("runs/", {"filter": {"status": "open"}}),
+        ("run_end_wait", "POST"): (f"runs/{run.pk}/end-wait/", {}),
         **{(f"run_{verb}", "POST"): (f"runs/{run.pk}/{verb}/", {}) for verb in ("start", "pause", "resume", "stop")},
         ("source_letters", "POST"): ("sources/shop/letters/", {"type": "Pay", "id": "1", "payload": {}}),
     }

@@ -107,7 +107,9 @@ def test_poll_answers_only_after_a_change_and_ends_with_the_last_outcome(page):
 
 
 def test_replay_warns_while_no_worker_runs_its_build(page):
-    run = create_started(ItemState.RECOVERED, ItemState.WAITING, kind=RunKind.REPLAY, generation="winter")
+    run = create_started(
+        ItemState.RECOVERED, ItemState.WAITING, kind=RunKind.REPLAY, generation="winter", has_passed_canary=True
+    )
     report_worker("shop", generation="autumn", types=[], perspectives={})
     waiting = page.get(run.get_absolute_url())
     assert "winter" in get_text(waiting, "#missing-build")
@@ -167,7 +169,18 @@ def test_pause_resume_and_stop(page):
     assert [get_text(name) for name in select(response, "#timeline b")] == ["olga"] * 3
 
 
-@pytest.mark.parametrize("action", ["pause", "resume", "stop"])
+def test_wait_is_shown_and_an_operator_can_end_it_once(page):
+    run = create_started(ItemState.RECOVERED, ItemState.SENT, has_passed_canary=True)
+    response = page.get(run.get_absolute_url())
+    data = {**get_form_data(response, "#wait form"), "action": "end_wait"}
+    assert len(select(response, "#wait time")) == 2
+
+    assert not select(page.post(get_url("run_action", run), data, follow=True), "#wait")
+    assert page.post(get_url("run_action", run), data).status_code == 409
+    assert list(run.items.filter(state=ItemState.TIMED_OUT).values_list("reason", flat=True)) == ["wait_ended"]
+
+
+@pytest.mark.parametrize("action", ["pause", "resume", "end_wait", "stop"])
 def test_action_on_an_ended_run_conflicts_and_shows_its_state(page, action):
     run = create_started(ItemState.RECOVERED, state=RunState.FINISHED)
 

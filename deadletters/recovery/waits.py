@@ -1,0 +1,127 @@
+"""Explain what a run is waiting for. The run's page, the API and the commands all show the result of `get_wait`."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from uuid import UUID
+
+from django.db import models
+from django.db.models import Count, Max, Min
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.conf import conf
+from deadletters.connectors.registry import get_connectors
+from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
+from deadletters.models.reasons import format_reason
+from deadletters.operations.queries import messages, pauses
+from deadletters.recovery import patching
+from deadletters.recovery.plan import Plan
+from deadletters.recovery.queries import runs
+from deadletters.recovery.window import ItemCounts
+from queues.store.controls import database_now
+
+MAX_LISTED_LETTERS = 10
+
+
+class WaitKind(models.TextChoices):
+    """What a run waits for."""
+
+    START = "start", _("Waiting for its start time")
+    CANARY = "canary", _("Waiting for the canary: %(count)s without an outcome")
+    OBSERVATION = "observation", _("Waiting to see whether the unconfirmed canaries fail again")
+    IMPORT = "import", _("Waiting for an import from %(connector)s, to see whether the canaries failed again")
+    OUTCOMES = "outcomes", _("Waiting for letters in flight: %(count)s without an outcome")
+    DELAY = "delay", _("Waiting for letters in flight: %(count)s delayed by the handler")
+    PAUSED_QUEUE = "paused_queue", _("Waiting for a paused queue: %(count)s without an outcome")
+    RATE = "rate", _("Waiting for the rate limit")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Wait:
+    """The reason why a run sends nothing at the moment.
+
+    Attributes:
+        until: When the wait ends at the latest, if that is known.
+        count: The number of letters without an outcome. `letter_ids` are the oldest of them.
+        next_send_at: When the run sends an extra letter if there is still no outcome.
+    """
+
+    kind: WaitKind
+    since: datetime
+    until: datetime | None = None
+    count: int = 0
+    letter_ids: Sequence[UUID] = ()
+    next_send_at: datetime | None = None
+    connector: str = ""
+
+    @property
+    def can_end(self) -> bool:
+        return self.kind != WaitKind.RATE
+
+    def describe(self) -> str:
+        """Return a translated sentence, without the times."""
+        return format_reason(WaitKind, self.kind, {"count": self.count, "connector": self.connector})
+
+
+def get_wait(run: RecoveryRun) -> Wait | None:
+    """Return what a started run waits for, or None if it is paused, has ended or can take its next step."""
+    if run.stop_reason or run.state not in (RunState.READY, RunState.RUNNING) or not (plan := runs.get_plan(run)):
+        return None
+    now = database_now()
+    if run.state == RunState.READY:
+        if run.starts_at and run.starts_at > now:
+            return Wait(kind=WaitKind.START, since=run.confirmed_at or run.created_at, until=run.starts_at)
+        return None
+
+    counts = ItemCounts.load(run, plan)
+    ends_canary = counts.ends_canary(run, plan)
+    if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=ends_canary):
+        return None
+    if ends_canary and counts.waiting:
+        return get_observation(run, plan)
+    can_send = counts.waiting and counts.get_capacity(run, plan) > 0
+    if not can_send or (run.patch and not patching.get_sendable_items(run).exists()):
+        return _get_outcome_wait(run, plan, counts, now)
+    if plan.rate and run.rate_refilled_at:
+        until = run.rate_refilled_at + timedelta(seconds=max(1 - run.rate_tokens, 0) / plan.rate)
+        if until > now:
+            return Wait(kind=WaitKind.RATE, since=run.rate_refilled_at, until=until)
+    return None
+
+
+def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
+    """Return None once unconfirmed canaries have had time to fail again, and their connectors have checked for that."""
+    canaries = run.items.filter(state=ItemState.REDELIVERED)
+    redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
+    if redelivered_at is None:
+        return None
+    observed_until = redelivered_at + timedelta(seconds=conf().observation_seconds)
+    if database_now() < observed_until:
+        return Wait(kind=WaitKind.OBSERVATION, since=redelivered_at, until=observed_until)
+    sources = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id")).values_list("source_table", flat=True)
+    connectors = get_connectors()
+    polled = {source for source in sources if source in connectors and connectors[source].polls}
+    imported = ConnectorState.objects.filter(caught_up_at__gte=observed_until).values_list("name", flat=True)
+    if unobserved := polled - set(imported):
+        until = observed_until + timedelta(seconds=plan.deadline_seconds)
+        return Wait(kind=WaitKind.IMPORT, since=redelivered_at, until=until, connector=min(unobserved))
+    return None
+
+
+def _get_outcome_wait(run: RecoveryRun, plan: Plan, counts: ItemCounts, now: datetime) -> Wait | None:
+    sent = run.items.filter(state=ItemState.SENT)
+    totals = sent.aggregate(count=Count("*"), since=Min("sent_at"), until=Max("deadline_at"))
+    if not totals["count"]:
+        return None
+    oldest = sent.order_by("sent_at", "position")[:MAX_LISTED_LETTERS]
+    letter_ids = list(oldest.values_list("dead_letter_id", flat=True))
+    if pauses.get_active(now).exists() and any(
+        model._default_manager.filter(pauses.is_paused(source, now), dead_letter_id__in=letter_ids).exists()
+        for source, model in messages.MODELS.items()
+    ):
+        kind = WaitKind.PAUSED_QUEUE
+    elif not counts.in_flight:
+        kind = WaitKind.DELAY
+    else:
+        kind = WaitKind.CANARY if plan.is_in_canary(run) else WaitKind.OUTCOMES
+    return Wait(kind=kind, letter_ids=letter_ids, next_send_at=counts.next_extra_at, **totals)
