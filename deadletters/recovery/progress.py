@@ -93,9 +93,10 @@ class Progress:
         if self.stop_message or self.state in (RunState.STOPPED, RunState.FINISHED):
             return self._describe_end()
         if self.canary:
-            size = min(self.canary, self.total - self.counts.get(ItemState.SKIPPED, 0))
+            timed_out = self.counts.get(ItemState.TIMED_OUT, 0)  # Other letters may have replaced these.
+            size = min(self.canary, self.total - timed_out - self.counts.get(ItemState.SKIPPED, 0))
             text = _("Canary: %(count)s of %(total)s completed") % {
-                "count": f"{self.completed:,}",
+                "count": f"{min(self.completed - timed_out, size):,}",
                 "total": f"{size:,}",
             }
         else:

@@ -35,6 +35,7 @@ def test_group_is_recovered_in_three_clicks_from_the_overview(open_page, operato
     if not javascript:
         page.get_by_role("link", name="Refresh").click()
     expect(page.locator("#items .outcome-sent")).to_have_count(5)
+    expect(page.get_by_role("button", name="End the wait")).to_be_visible()
 
     run_to_completion(RecoveryRun.objects.get().pk)
     if not javascript:

@@ -46,6 +46,7 @@ def test_rare_state_gets_a_visible_segment() -> None:
         (Progress(state="starting", counts={"waiting": 7}), [7]),
         (Progress(state="running", canary=5, counts={"waiting": 9, "sent": 2, "recovered": 3}), [3, 5]),
         (Progress(state="running", canary=5, counts={"sent": 2}), [0, 2]),
+        (Progress(state="running", canary=5, counts={"timed_out": 5, "sent": 3}), [0, 3]),
         (Progress(state="paused", counts={"waiting": 9, "sent": 2, "recovered": 3}), [5, 14]),
         (Progress(state="running", counts={"waiting": 7}, stop_message="4 of 5 failed"), [4, 5, 7]),
         (Progress(state="stopped", counts={"sent": 1}, stop_message="4 of 5 failed"), [4, 5, 1]),

@@ -110,7 +110,7 @@ def records(api) -> dict[str, type]:
         "subjects/": shapes.Subject,
         "subjects/notes/?type=order&id=1": shapes.Note,
         "runs/": shapes.Run,
-        f"runs/{run.pk}/": shapes.Run,
+        f"runs/{run.pk}/": shapes.RunStatus,
         f"runs/{run.pk}/items/": shapes.RunItem,
     }
 
