@@ -1,55 +1,158 @@
-"""Celery tasks. All state is in the database, so each task is safe to repeat or interrupt."""
+"""Periodic work and Celery tasks. All state is in the database, so each is safe to repeat or interrupt."""
 
-from contextlib import suppress
-from typing import Any
+from functools import partial
 
-from celery import shared_task
-from django.dispatch import receiver
+from celery import Task
+from django.core.exceptions import ImproperlyConfigured
+from django.db.models import Exists, OuterRef, Q
+from django.db.models.functions import Now
 
 from deadletters.alerts.services import check_rules
-from deadletters.connectors import ConnectorError, importer, workers
+from deadletters.connectors import Connector, importer, workers
 from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
-from deadletters.connectors.registry import get_connector, get_connectors
-from deadletters.core.wakeups import DISPATCHER, SCHEDULER
+from deadletters.connectors.registry import get_connectors
+from deadletters.core.schedule import RECOVERY_SCHEDULE
+from deadletters.core.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search
 from deadletters.letters.services import retention
-from deadletters.models import IdempotencyKey, MessageSuccess
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    GroupDelta,
+    IdempotencyKey,
+    LetterSearchEntry,
+    MessageSuccess,
+    PolicyUpdateJob,
+    RecoveryRun,
+    RunState,
+    SourceWorker,
+    SubjectCount,
+    SubjectDelta,
+)
+from deadletters.parsing.fingerprints import SQL_VERSION
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
-from queues import wakeups
+from queues import periodic, schedule, wakeups
 from queues.conf import conf
-from queues.schedule import PERIODIC_TASKS, PeriodicTask
-from queues.tasks import worker_busy
+from queues.models import ServiceInstance
+from queues.tasks import queues_task, run_due, run_due_after
 
+IMPORT_TASK = "deadletters.import_letters"
 INDEX_SECONDS = 3
-"""Indexing time per task. It is below the default poll interval, so a large backlog does not pile up tasks."""
+"""Indexing time per run. It is below the default poll interval, so that a large backlog does not delay grouping."""
+SPOOL_INTERVAL_SECONDS = 45
+"""Workers import their own spool at once. The periodic import only finds what a stopped worker has left."""
 
-PERIODIC_TASKS.extend(
-    PeriodicTask(name=f"dead letters: {name}", task=task, role=DISPATCHER.role, seconds=seconds)
-    # `run-scheduled` follows this order, so that one pass can import, schedule and send a letter.
-    for name, task, seconds in [  # None stands for POLL_INTERVAL_SECONDS.
-        ("import letters", "deadletters.import_letters", IMPORT_INTERVAL_SECONDS),
-        ("roll up counts", "deadletters.roll_up_counts", None),
-        ("recover due letters", SCHEDULER.task, 60),
-        ("check builds", "deadletters.check_builds", 15),
-        ("dispatch runs", DISPATCHER.task, None),
-        ("sweep recoveries", "deadletters.sweep_recoveries", 60),
-        ("apply retention", "deadletters.apply_retention", 60),
-        ("check alerts", "deadletters.check_alerts", 30),
-        ("cleanup", "deadletters.cleanup", 300),
+Work = partial(periodic.Work, role=DISPATCHER.role)
+
+
+class AlertRulesFailed(Exception):
+    """Some alert rules could not be checked. The others were."""
+
+
+def list_work() -> list[periodic.Work]:
+    """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
+    return [
+        *_list_imports(),
+        Work(name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True),
+        Work(
+            name=APPLY_CHANGES,
+            function=apply_changes,
+            seconds=300,
+            is_needed=lambda: Q(Exists(PolicyUpdateJob.objects.all())),
+        ),
+        Work(name="recover due letters", function=recover_due, entry=RECOVERY_SCHEDULE),
+        Work(name="check builds", function=builds.check, is_needed=_has_new_workers),
+        Work(name="dispatch runs", function=advance_runs, is_needed=_has_due_runs, only_if_needed=True),
+        Work(name="sweep recoveries", function=timeouts.sweep),
+        Work(name="apply retention", function=apply_retention),
+        Work(name="check alerts", function=check_alerts, seconds=30),
+        Work(name="clean up letters", function=cleanup, seconds=300),
     ]
-)
 
 
-@shared_task(name="deadletters.roll_up_counts", ignore_result=True)
+def _list_imports() -> list[periodic.Work]:
+    try:
+        connectors = get_connectors()
+    except ImproperlyConfigured:  # This must not stop the other work.
+        return [Work(name="import letters", function=get_connectors)]
+    return [
+        Work(
+            name=f"import {name}",
+            function=partial(import_letters, connector),
+            seconds=SPOOL_INTERVAL_SECONDS if connector.runs_in_consumers else IMPORT_INTERVAL_SECONDS,
+        )
+        for name, connector in connectors.items()
+        if connector.polls
+    ]
+
+
+def _has_ungrouped() -> Q:
+    return (
+        Q(Exists(GroupDelta.objects.all()))
+        | Q(Exists(DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)))
+        | Q(Exists(SubjectCount.objects.filter(masked_id=None)))
+        | Q(Exists(SubjectDelta.objects.all()))
+        | Q(Exists(FailureGroup.objects.filter(title="")))
+        | Q(Exists(FailureGroup.objects.filter(search_text=None)))
+        | Q(Exists(LetterSearchEntry.objects.filter(text=None)))
+    )
+
+
+def _has_new_workers() -> Q:
+    instances = ServiceInstance.objects.filter(started_at__gt=OuterRef("started_at"))
+    return Q(Exists(instances)) | Q(Exists(SourceWorker.objects.filter(first_seen_at__gt=OuterRef("started_at"))))
+
+
+def _has_due_runs() -> Q:
+    is_due = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
+    return Q(Exists(RecoveryRun.objects.filter(is_due)))
+
+
+def import_letters(connector: Connector) -> bool:
+    """Import from a connector for a few seconds. Return True if it has more."""
+    try:
+        return importer.run_import(connector, seconds=IMPORT_INTERVAL_SECONDS).has_more
+    except importer.ImportRunning:
+        return False
+
+
 def roll_up_counts() -> None:
     """Assign new letters to groups, roll up the group and subject counts, and update the search index."""
     refingerprint.update_groups()
     search.update_index(INDEX_SECONDS)
 
 
-@shared_task(name="deadletters.cleanup", ignore_result=True)
+def apply_changes() -> bool:
+    """Apply changed policies and holds, and send what operators have asked to retry. Return True if work remains."""
+    updated = apply.process_updates(seconds=conf().drain_seconds / 2)
+    return scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True).has_more or updated.has_more
+
+
+def recover_due() -> bool:
+    """Recover the letters that are due under the current policies and holds. Return True if more are due."""
+    apply.process_updates(seconds=conf().drain_seconds / 2)
+    return scheduler.recover_due(seconds=conf().drain_seconds / 2).has_more
+
+
+def advance_runs() -> bool:
+    """Advance the active recovery runs for a few seconds. Return True if work remains."""
+    return dispatcher.dispatch_runs(seconds=conf().drain_seconds)
+
+
+def apply_retention() -> int:
+    """Delete expired letters for a few seconds, and return their number. The next call continues a backlog."""
+    return sum(count for _status, count in retention.delete_expired(seconds=conf().drain_seconds))
+
+
+def check_alerts() -> None:
+    """Check the alert rules, and store their notifications in the outbox. Raises AlertRulesFailed."""
+    _notified, failed = check_rules()
+    if failed:
+        raise AlertRulesFailed(f"{failed} alert rule(s) could not be checked. See the worker's log.")
+
+
 def cleanup() -> None:
     """Delete old trend data, idempotency keys, successes and workers, and age the state of new groups."""
     rollup.cleanup()
@@ -58,63 +161,24 @@ def cleanup() -> None:
     workers.delete_old_workers()
 
 
-@shared_task(name="deadletters.check_alerts", ignore_result=True)
-def check_alerts() -> None:
-    """Check the alert rules, and store their notifications in the outbox."""
-    check_rules()
-
-
-@shared_task(name="deadletters.apply_retention", ignore_result=True)
-def apply_retention() -> int:
-    """Delete expired letters for a few seconds, and return their number. The next call continues a backlog."""
-    return sum(count for _status, count in retention.delete_expired(seconds=conf().drain_seconds))
-
-
-@shared_task(name=DISPATCHER.task, acks_late=True, ignore_result=True)
-def dispatch_runs() -> None:
+@queues_task(name=DISPATCHER.task)
+def dispatch_runs(task: Task) -> None:
     """Advance the active recovery runs. Requeues itself while work remains."""
-    if dispatcher.dispatch_runs(seconds=conf().drain_seconds):
+    if advance_runs():
         wakeups.send(DISPATCHER)
+    if not task.request.called_directly:
+        run_due_after(task, conf().poll_interval_seconds)  # The ticks may be waiting behind many of these tasks.
 
 
-@shared_task(name="deadletters.sweep_recoveries", ignore_result=True)
-def sweep_recoveries() -> None:
-    """Time out recoveries that have no outcome."""
-    timeouts.sweep()
+@queues_task(name=IMPORT_TASK)
+def run_due_imports(task: Task, _name: str | None = None) -> None:
+    """Receive an earlier version's task, which could name a connector."""
+    run_due(task)
 
 
-@shared_task(name="deadletters.check_builds", ignore_result=True)
-def check_builds() -> None:
-    """Register live builds, and recover the letters that a new build or handler may fix."""
-    builds.check()
+# The schedule's task is only a wake-up: its entry decides whether a scan is due. The other names are obsolete.
+for _name in {SCHEDULER.task, *schedule.get_obsolete_tasks("deadletters")} - {DISPATCHER.task, IMPORT_TASK}:
+    queues_task(name=_name)(run_due)
 
-
-@shared_task(name=SCHEDULER.task, acks_late=True, ignore_result=True)
-def recover_due() -> None:
-    """Apply policy and group changes, then recover due letters. Requeues itself while work remains."""
-    updated = apply.process_updates(seconds=conf().drain_seconds)
-    recovered = scheduler.recover_due(seconds=conf().drain_seconds)
-    if updated.has_more or recovered.has_more:
-        wakeups.send(SCHEDULER)
-
-
-@shared_task(name="deadletters.import_letters", ignore_result=True)
-def import_letters(name: str | None = None) -> None:
-    """Import from one connector until the next import is due. Without a name, queue an import for each."""
-    if name is None:
-        for connector in get_connectors().values():
-            if connector.polls:
-                import_letters.apply_async([connector.name], queue=DISPATCHER.queue, expires=IMPORT_INTERVAL_SECONDS)
-        return
-    with suppress(ConnectorError):  # The importer has logged it and saved it for the Sources page.
-        if importer.run_import(get_connector(name), seconds=IMPORT_INTERVAL_SECONDS).has_more:
-            # The import that was due meanwhile found this one running.
-            import_letters.apply_async([name], queue=DISPATCHER.queue, expires=IMPORT_INTERVAL_SECONDS)
-
-
-@receiver(worker_busy)
-def run_while_worker_busy(*, celery_queues: set[str], **_: Any) -> None:
-    """Keep recovery runs and the dashboard's counts moving while slow handlers occupy every worker process."""
-    if DISPATCHER.queue in celery_queues:
-        dispatcher.dispatch_runs(seconds=1)
-        roll_up_counts.run()
+schedule.ENTRIES.append(RECOVERY_SCHEDULE)
+periodic.PROVIDERS.insert(0, list_work)

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from queues import definitions, hooks, perspectives, schedule
+from queues import definitions, hooks, periodic, perspectives, schedule
 from queues.conf import conf
-from queues.migrating import is_migrated, update_definitions
+from queues.migrating import has_table, is_migrated, update_definitions
 from queues.store import partitions
 
 
@@ -17,5 +17,7 @@ def after_migrate(using: str, **_: Any) -> None:
     schedule.create_database_entries(
         exclude_apps=[label for label in definitions.get_app_labels() if not is_migrated(label, using)]
     )
+    if has_table("queues.DueWork"):
+        periodic.create_rows()
     perspectives.subscribe()
     hooks.subscribe()

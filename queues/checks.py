@@ -19,8 +19,9 @@ from queues.conf import UNVERSIONED, conf, dead_letter_store
 from queues.definitions import get_app_labels
 from queues.migrating import describe_drift
 from queues.routers import APP_LABELS
-from queues.schedule import PERIODIC_TASKS
+from queues.schedule import get_entries
 from queues.store import partitions
+from queues.wakeups import DRAIN_WAKEUPS
 
 MIN_POSTGRESQL_VERSION = 15
 
@@ -140,7 +141,7 @@ def check_celery(**_: Any) -> list[CheckMessage]:
         hint = "Add it to CELERY_ACCEPT_CONTENT, or set CELERY_TASK_SERIALIZER to an accepted serializer."
         messages.append(checks.Warning(message, hint=hint, id="queues.W006"))
     declared = {getattr(queue, "name", queue) for queue in celery.task_queues or ()}  # Queue objects or a dictionary.
-    missing = sorted({task.queue for task in PERIODIC_TASKS} - declared)
+    missing = sorted({each.queue for each in (*get_entries(), *DRAIN_WAKEUPS.values())} - declared)
     if missing and not celery.task_create_missing_queues:
         message = f"Celery's task_create_missing_queues is off, and these queues are not declared: {missing}."
         messages.append(checks.Error(message, hint="Add them to CELERY_TASK_QUEUES.", id="queues.E005"))

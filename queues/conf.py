@@ -117,7 +117,7 @@ class QueueSettings:
     drain_seconds: float = 10
     """How long a Celery task keeps claiming messages before it frees its process for other tasks."""
     poll_interval_seconds: float = 5
-    """How often idle workers poll for delayed messages and missed wake-ups."""
+    """The interval of the tick, which finds delayed messages, missed wake-ups and due periodic work."""
     wakeup_debounce_ms: float = 100
     """A process sends at most one wake-up per source in this time. With 0, it sends one for every commit."""
     instance_timeout_seconds: float = 60

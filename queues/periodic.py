@@ -13,11 +13,10 @@ from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any
 
 import structlog
 from django.db import DEFAULT_DB_ALIAS, Error, connection, connections
-from django.db.models import Case, F, Q, When
+from django.db.models import Case, F, Q, Value, When
 from django.db.models.functions import Now
 
 from queues import schedule, wakeups
@@ -49,6 +48,7 @@ class Work:
         entry: A beat entry whose schedule replaces the interval. The work does not run while that is disabled.
         role: A key of CELERY_QUEUES. Only workers that consume that queue run the work. None means any worker.
         is_needed: Returns a condition on the work's row. While it holds, every tick runs the work.
+        only_if_needed: `is_needed` covers everything, so the function need not be called while it is false.
     """
 
     name: str
@@ -57,6 +57,7 @@ class Work:
     entry: schedule.Entry | None = None
     role: str | None = None
     is_needed: Callable[[], Q] | None = None
+    only_if_needed: bool = False
 
 
 PROVIDERS: list[Callable[[], Iterable[Work]]] = []
@@ -112,7 +113,7 @@ def get_work() -> list[Work]:
 
 
 def create_rows() -> None:
-    """Create the missing rows. New work is due at once, unless a beat entry decides that."""
+    """Create the missing rows. New work is due at once, unless its beat entry has a crontab."""
     DueWork.objects.bulk_create([DueWork(name=work.name) for work in get_work()], ignore_conflicts=True)
 
 
@@ -135,14 +136,15 @@ def get_states(works: Sequence[Work] | None = None) -> list[State]:
     ]
 
 
+def make_due(name: str) -> None:
+    """Make work due now. If it is running, it runs again afterwards."""
+    DueWork.objects.filter(name=name).update(due_at=Now())
+
+
 def record_tick() -> None:
     """Record that a tick has reached a worker."""
-    DueWork.objects.bulk_create(
-        [DueWork(name=TICK, succeeded_at=Now())],
-        update_conflicts=True,
-        unique_fields=["name"],
-        update_fields=["succeeded_at"],
-    )
+    if not DueWork.objects.filter(name=TICK).update(succeeded_at=Now()):
+        DueWork.objects.bulk_create([DueWork(name=TICK, succeeded_at=Now())], ignore_conflicts=True)
 
 
 def get_last_tick() -> datetime | None:
@@ -199,6 +201,19 @@ def run_due(
     return runs
 
 
+def wait_for_takeover() -> None:
+    """Wait until each current lease has ended, expired or been renewed. This takes LEASE at most."""
+    leased = DueWork.objects.filter(lease_expiry__gt=Now(), lease_expiry__lte=Now() + LEASE)
+    expiries = list(leased.values_list("lease_expiry", flat=True))
+    while leased.filter(lease_expiry__in=expiries).exists():
+        time.sleep(0.1)
+
+
+def get_patience() -> float:
+    """Return the seconds after which work has overrun its time, so that its caller should stop waiting."""
+    return conf().drain_seconds + 5
+
+
 def start_thread(function: Callable[[], object]) -> Future[None]:
     """Call a function on a thread with its own connection, which neither waits for the pool nor delays an exit."""
     future: Future[None] = Future()
@@ -238,9 +253,8 @@ def _run_each(waiting: deque[State], runs: Runs) -> None:
         if _running.setdefault(name, entry) is entry:  # Work that hangs must not take one thread after another.
             try:
                 result = _run(state)
-            except Error as error:
+            except Exception as error:
                 result = _report(name, error)
-                connection.close_if_unusable_or_obsolete()
             finally:
                 del _running[name]
         runs[name].set_result(result)
@@ -250,9 +264,14 @@ def _run(state: State) -> str | None:
     """Take the lease, run the work and record the result."""
     work, started_at = state.work, state.now
     rows = DueWork.objects.filter(name=work.name)
+    unchanged = rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry)
+    next_at = None if work.entry else started_at + timedelta(seconds=work.seconds)
+    success = {"lease_expiry": None, "interruptions": 0, "error": "", "succeeded_at": Now()}
+    if work.only_if_needed and not state.is_needed:
+        return "" if unchanged.update(started_at=started_at, due_at=next_at, **success) else None
     # The work stays due, but goes to the back, so that it cannot starve other work by killing its process.
-    if not rows.filter(started_at=state.row.started_at, lease_expiry=state.row.lease_expiry).update(
-        started_at=started_at, due_at=Now(), lease_expiry=Now() + LEASE, interruptions=state.interruptions
+    if not unchanged.update(
+        started_at=started_at, due_at=started_at, lease_expiry=Now() + LEASE, interruptions=state.interruptions
     ):
         return None
     leased = rows.filter(started_at=started_at, lease_expiry__isnull=False)
@@ -272,19 +291,12 @@ def _run(state: State) -> str | None:
         has_more = work.function() is True
     except BaseException as exception:  # A connector may raise SystemExit.
         error = _report(work.name, exception)
-        if not connection.in_atomic_block:
-            connection.close()  # It may be broken.
     finally:
         has_ended.set()
 
-    due_at: Any = None if work.entry else started_at + timedelta(seconds=work.seconds)
-    leased.update(
-        due_at=Now() if has_more else due_at,
-        succeeded_at=F("succeeded_at") if error else Now(),
-        lease_expiry=None,
-        interruptions=0,
-        error=error,
-    )
+    requested_or_next = Case(When(due_at__gt=started_at, then="due_at"), default=Value(next_at))
+    result = {**success, "error": error, "succeeded_at": F("succeeded_at")} if error else success
+    leased.update(due_at=Now() if has_more else requested_or_next, **result)
     if has_more:
         wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=work.role or schedule.get_tick().role))
     return error
@@ -292,4 +304,6 @@ def _run(state: State) -> str | None:
 
 def _report(name: str, error: BaseException) -> str:
     log.error("periodic_work_failed", work=name, exc_info=error)
+    if not connection.in_atomic_block:
+        connection.close()  # It may be broken.
     return mask_and_truncate(f"{type(error).__name__}: {error}", MAX_ERROR_LENGTH).replace("\x00", "")

@@ -1,4 +1,4 @@
-"""The periodic tasks, and their registration with Celery beat."""
+"""The entries of Celery beat. They only wake workers: `queues.periodic` decides what is due."""
 
 import json
 from collections.abc import Collection, Sequence
@@ -14,22 +14,38 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from queues.conf import DEFAULT_CELERY_QUEUES, conf
-from queues.core.sources import SHORT_NAMES
 from queues.wakeups import DRAIN_TASK
+
+TICK_TASK = "queues.tick"
+OBSOLETE_ENTRIES = {
+    "queues: poll inbox": DRAIN_TASK,
+    "queues: poll outbox": DRAIN_TASK,
+    "queues: poll perspective": DRAIN_TASK,
+    "queues: roll up counters": "queues.roll_up_counters",
+    "queues: cleanup": "queues.cleanup",
+    "dead letters: import letters": "deadletters.import_letters",
+    "dead letters: roll up counts": "deadletters.roll_up_counts",
+    "dead letters: check builds": "deadletters.check_builds",
+    "dead letters: dispatch runs": "deadletters.dispatch_runs",
+    "dead letters: sweep recoveries": "deadletters.sweep_recoveries",
+    "dead letters: apply retention": "deadletters.apply_retention",
+    "dead letters: check alerts": "deadletters.check_alerts",
+    "dead letters: cleanup": "deadletters.cleanup",
+}
+"""The names and tasks of the entries that commits up to c383fe20 created."""
 
 QUEUE_HEADER = "configured_queue"
 """A django-celery-beat row has the name from CELERY_QUEUES in this header. Any other queue was chosen in the admin."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class PeriodicTask:
+class Entry:
     """A Celery task that beat sends at a fixed interval, and once when it starts. It must be safe to repeat."""
 
     name: str
     task: str
     role: str
     """A key of CELERY_QUEUES."""
-    args: tuple[str, ...] = ()
     seconds: float | None = None
     """The interval, or None for POLL_INTERVAL_SECONDS."""
 
@@ -42,17 +58,8 @@ class PeriodicTask:
         return self.seconds or conf().poll_interval_seconds
 
 
-Entry = PeriodicTask
-
-PERIODIC_TASKS = [
-    *(
-        PeriodicTask(name=f"queues: poll {DEFAULT_CELERY_QUEUES[role]}", task=DRAIN_TASK, role=role, args=(source,))
-        for source, role in SHORT_NAMES.items()
-    ),
-    PeriodicTask(name="queues: roll up counters", task="queues.roll_up_counters", role="inbox"),
-    PeriodicTask(name="queues: cleanup", task="queues.cleanup", role="inbox", seconds=3600),
-]
-"""Every periodic task. Other apps extend this list while Django starts, as `deadletters.tasks` does."""
+ENTRIES: list[Entry] = []
+"""The entries besides the tick. Other apps extend this list while Django starts, as `deadletters.tasks` does."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -99,8 +106,18 @@ def get_timetable(entry: Entry) -> Timetable:
 
 def get_tick() -> Entry:
     """Return the entry of the tick. It goes to the `recovery` queue, unless nothing else uses that queue."""
-    role = "recovery" if any(entry.role == "recovery" for entry in PERIODIC_TASKS) else "inbox"
-    return Entry(name="queues: tick", task="queues.tick", role=role)
+    role = "recovery" if any(entry.role == "recovery" for entry in ENTRIES) else "inbox"
+    return Entry(name="queues: tick", task=TICK_TASK, role=role)
+
+
+def get_entries() -> list[Entry]:
+    """Return the tick and the entries of other apps."""
+    return [get_tick(), *ENTRIES]
+
+
+def get_obsolete_tasks(app_label: str) -> set[str]:
+    """Return the tasks of an app's obsolete entries, except the drain."""
+    return {task for task in OBSOLETE_ENTRIES.values() if task.startswith(f"{app_label}.")} - {DRAIN_TASK}
 
 
 def add_to_beat(sender: Service, **_: Any) -> None:
@@ -117,12 +134,11 @@ def add_to_beat(sender: Service, **_: Any) -> None:
         {
             task.name: {
                 "task": task.task,
-                "args": task.args,
                 "schedule": task.interval_seconds,
-                "options": {"queue": task.queue, "expires": task.interval_seconds},
+                "options": {"queue": task.queue},
                 "last_run_at": sender.app.now() - timedelta(seconds=task.interval_seconds),
             }
-            for task in PERIODIC_TASKS
+            for task in get_entries()
             if task.name not in sender.app.conf.beat_schedule
         }
     )
@@ -131,14 +147,17 @@ def add_to_beat(sender: Service, **_: Any) -> None:
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
     """Create the missing django-celery-beat rows, if that app is installed. Intervals are rounded to whole seconds.
 
-    Existing rows follow a renamed queue. Otherwise they are left unchanged, so an administrator's edits survive.
+    Obsolete rows are deleted. The others follow a renamed queue, and keep an administrator's edits.
     """
     if not apps.is_installed("django_celery_beat"):
         return
     from django_celery_beat import models
 
-    existing = models.PeriodicTask.objects.in_bulk([task.name for task in PERIODIC_TASKS], field_name="name")
-    for task in PERIODIC_TASKS:
+    for name, obsolete_task in OBSOLETE_ENTRIES.items():
+        if name not in current_app.conf.beat_schedule:
+            _delete_rows(name=name, task=obsolete_task)
+    existing = models.PeriodicTask.objects.in_bulk([task.name for task in get_entries()], field_name="name")
+    for task in get_entries():
         if task.task.partition(".")[0] in exclude_apps:
             continue
         if row := existing.get(task.name):
@@ -146,6 +165,9 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
             if task.queue != row.queue == headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[task.role]):
                 row.queue, row.headers = task.queue, json.dumps({**headers, QUEUE_HEADER: task.queue})
                 row.save(update_fields=["queue", "headers"])
+            if row.expire_seconds and row.expire_seconds == task.seconds:  # As an earlier version created it.
+                row.expire_seconds = None
+                row.save(update_fields=["expire_seconds"])
             continue
         seconds = max(round(task.interval_seconds), 1)
         # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
@@ -155,21 +177,25 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
             defaults={
                 "task": task.task,
                 "interval": intervals.filter(**lookup).first() or intervals.create(**lookup),
-                "args": json.dumps(task.args),
                 "queue": task.queue,
                 "headers": json.dumps({QUEUE_HEADER: task.queue}),
-                "expire_seconds": seconds,
                 "start_time": timezone.now() - timedelta(seconds=seconds),
             },
         )
 
 
 def delete_database_entries(app_label: str) -> None:
-    """Delete the django-celery-beat rows that run an app's tasks, and their intervals unless they are still in use."""
+    """Delete the django-celery-beat rows that run an app's tasks."""
+    _delete_rows(task__startswith=f"{app_label}.")
+
+
+def _delete_rows(**lookup: str) -> None:
+    """Delete django-celery-beat rows, and their intervals unless they are still in use."""
     from django_celery_beat import models
 
-    entries = models.PeriodicTask.objects.filter(task__startswith=f"{app_label}.")
-    intervals = list(entries.values_list("interval", flat=True))
+    entries = models.PeriodicTask.objects.filter(**lookup)
+    if not (intervals := list(entries.values_list("interval", flat=True))):
+        return
     entries.delete()
     unused = {f"{relation.name}__isnull": True for relation in models.IntervalSchedule._meta.related_objects}
     models.IntervalSchedule.objects.filter(pk__in=intervals, **unused).delete()

@@ -1,33 +1,71 @@
-"""Celery tasks. All state is in the database, so a task may be lost, repeated or interrupted."""
+"""Celery tasks. All state is in the database, so a task may be lost, late, repeated or interrupted."""
 
+import math
 import mmap
+import threading
+import time
+from collections import Counter
+from collections.abc import Collection
+from concurrent.futures import wait
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
+import structlog
 from celery import Task, shared_task
-from celery.signals import worker_ready, worker_shutting_down
-from django.db import connection
-from django.dispatch import Signal
+from celery.signals import worker_process_shutdown, worker_ready, worker_shutting_down
+from django.db import OperationalError, connection
+from django.db.models import Exists, Q
 
-from queues import deduplication, heartbeat, wakeups
+from queues import deduplication, heartbeat, hooks, periodic, perspectives, polling, schedule, wakeups
 from queues.conf import conf
+from queues.core.redaction import mask_and_truncate
+from queues.core.sources import SOURCES
 from queues.drainer import drain
+from queues.drainer.crash_recovery import recover_crashed_drains
+from queues.models import CounterDelta
+from queues.periodic import Work
 from queues.store import counters, partitions
 
-queues_task = partial(shared_task, is_queues_task=True)
-"""Marks the tasks that Celery capture leaves alone."""
+log = structlog.get_logger(__name__)
 
-worker_busy = Signal()
-"""Sent about once a second, on a separate thread, while a drain occupies a Celery process.
+TIME_LIMIT = 7 * 24 * 3600
+"""Overrides the project's default task limits. Handlers and periodic work have their own."""
 
-Receivers can do work that must not wait for a free process. `celery_queues` holds the queues that the worker consumes.
-"""
+queues_task = partial(
+    shared_task,
+    is_queues_task=True,  # Celery capture leaves these tasks alone.
+    bind=True,
+    acks_late=False,
+    ignore_result=True,
+    time_limit=TIME_LIMIT,
+    soft_time_limit=TIME_LIMIT,
+)
 
-DRAIN_TIME_LIMIT = 7 * 24 * 3600
-"""Overrides the project's default task limits. The drainer enforces each handler's own time limit."""
+MAX_EMPTY_DRAINS = 10
+"""After this many drains in a row have found nothing, the process is working through a backlog of wake-ups."""
+MERGE_SECONDS = 0.25
+"""For this long after a poll, or a drain of such a backlog, further wake-ups are merged into a single later one."""
 
 _shutdown_flag = mmap.mmap(-1, 1)
 """Shared memory, allocated before the pool is forked. Only Celery's main process is told about a shutdown."""
+_empty_drains: Counter[str] = Counter()
+_last_times: dict[str, float] = {}
+"""The `time.monotonic()` at which this process last drained each source, polled, and recorded a tick."""
+
+
+def _get_age(event: str) -> float:
+    return time.monotonic() - _last_times.get(event, -math.inf)
+
+
+def _get_celery_queues(task: Task) -> set[str]:
+    if task.request.called_directly or task.request.is_eager:
+        return set(conf().get_celery_queues())
+    return set(task.app.amqp.queues.consume_from)
+
+
+def _get_sources(celery_queues: Collection[str]) -> list[str]:
+    return [source for source, wakeup in wakeups.DRAIN_WAKEUPS.items() if wakeup.queue in celery_queues]
 
 
 @worker_shutting_down.connect
@@ -36,32 +74,112 @@ def request_shutdown(**_: Any) -> None:
     _shutdown_flag[0] = 1
 
 
-@queues_task(
-    name=wakeups.DRAIN_TASK,
-    bind=True,
-    acks_late=False,
-    ignore_result=True,
-    time_limit=DRAIN_TIME_LIMIT,
-    soft_time_limit=DRAIN_TIME_LIMIT,
-)
-def drain_source(task: Task, source: str) -> None:
+@worker_process_shutdown.connect
+def flush_wakeups(**_: Any) -> None:
+    """Publish the wake-ups of a pool process, which exits without calling the `atexit` functions."""
+    wakeups.flush()
+
+
+@queues_task(name=wakeups.DRAIN_TASK)
+def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
     """Drain a source for DRAIN_SECONDS, and request another drain if messages remain.
 
-    The other sources that this worker consumes are drained too, because slow handlers may occupy all its processes.
+    Slow handlers may occupy all of this worker's processes. So the other sources that it consumes are drained too, and
+    a thread does the work of the ticks that cannot get through.
     """
-    celery_queues = set(task.app.amqp.queues.consume_from)
-    consumed = [name for name, wakeup in wakeups.DRAIN_WAKEUPS.items() if wakeup.queue in celery_queues]
-    others = [other for other in consumed if other != source]
-    report = drain(
-        source,
-        *others,
-        seconds=conf().drain_seconds,
-        should_stop=lambda: _shutdown_flag[0] == 1,
-        on_backlog=wakeups.wake,
-        while_busy=lambda: worker_busy.send(sender=None, celery_queues=celery_queues),
-    )
+    if is_from_poll:
+        polling.acknowledge(source)
+    elif _empty_drains[source] >= MAX_EMPTY_DRAINS and _get_age(source) < MERGE_SECONDS:
+        wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], delay_seconds=MERGE_SECONDS))
+        return
+    celery_queues = _get_celery_queues(task)
+    sources = list(dict.fromkeys([source, *_get_sources(celery_queues)]))
+    has_ended = threading.Event()
+
+    def poll_while_busy() -> None:
+        while not has_ended.wait(1) and not _shutdown_flag[0]:
+            _poll(celery_queues, draining=sources)
+
+    poller = periodic.start_thread(poll_while_busy)
+    try:
+        report = drain(
+            *sources, seconds=conf().drain_seconds, should_stop=lambda: _shutdown_flag[0] == 1, on_backlog=polling.wake
+        )
+    finally:
+        has_ended.set()
+    _empty_drains[source] = 0 if report.messages or report.more else _empty_drains[source] + 1
+    _last_times[source] = time.monotonic()
     if report.more:
-        wakeups.send_wakeup(source)
+        polling.wake(source)
+    wait([poller], timeout=conf().drain_seconds)
+    if schedule.get_tick().queue not in celery_queues and _get_age("poll") >= conf().poll_interval_seconds:
+        _poll(celery_queues)  # There may be no worker that receives the ticks.
+    _wait_for_work(celery_queues)
+
+
+@queues_task(name=schedule.TICK_TASK)
+def tick(task: Task) -> None:
+    """Wake the sources that have due messages, and run the periodic work that is due. Beat sends this task."""
+    if task.request.called_directly or _get_age("tick") >= periodic.TICK_PRECISION.total_seconds():
+        periodic.record_tick()
+        _last_times["tick"] = time.monotonic()
+    run_due(task)
+
+
+def run_due(task: Task) -> None:
+    """Poll. A backlog of tasks that call this is merged, and takes a few queries a second."""
+    if task.request.called_directly or task.request.is_eager or _get_age("poll") >= MERGE_SECONDS:
+        run_due_after(task, 0)
+    else:
+        role = schedule.get_tick().role
+        wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=role, delay_seconds=MERGE_SECONDS))
+
+
+def run_due_after(task: Task, seconds: float) -> None:
+    """Poll and wait for the periodic work, unless this process has polled within `seconds`."""
+    if _get_age("poll") >= seconds:
+        celery_queues = _get_celery_queues(task)
+        _poll(celery_queues)
+        _wait_for_work(celery_queues)
+
+
+# An earlier version's tasks may still be in the broker, or come from a beat that has not been restarted.
+for _name in (wakeups.RUN_DUE_TASK, *schedule.get_obsolete_tasks("queues")):
+    queues_task(name=_name)(run_due)
+
+
+def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:
+    for step in (
+        partial(polling.wake_due_sources, set(SOURCES).difference(draining)),
+        partial(periodic.run_due, celery_queues, beside_handlers=bool(draining)),
+    ):
+        try:
+            step()
+        except Exception as error:
+            _report_failure(error)
+    _last_times["poll"] = time.monotonic()
+
+
+def _report_failure(error: Exception) -> None:
+    log.warning(
+        "poll_failed", error=mask_and_truncate(str(error), 200), exc_info=not isinstance(error, OperationalError)
+    )
+    if not connection.in_atomic_block:
+        connection.close()
+
+
+def _wait_for_work(celery_queues: Collection[str]) -> None:
+    """Wait for the periodic work of this process, which may exit after its task, and keep polling meanwhile.
+
+    Work that has overrun its time continues in the background.
+    """
+    seconds = periodic.get_patience()
+    deadline = time.monotonic() + seconds
+    while (runs := periodic.get_unfinished(seconds)) and time.monotonic() < deadline:
+        if not wait(runs, timeout=1).not_done:
+            return
+        if _get_age("poll") >= conf().poll_interval_seconds and not _shutdown_flag[0]:
+            _poll(celery_queues)
 
 
 @worker_ready.connect
@@ -73,7 +191,34 @@ def create_partitions(**_: Any) -> None:
         connection.close()  # Pool processes are forked from this one and must not inherit the connection.
 
 
-@queues_task(name="queues.cleanup", ignore_result=True)
+@worker_ready.connect
+def start_watching(sender: Any, **_: Any) -> None:
+    """Start a thread in the worker's main process, for the duties that a tick on another worker cannot take over."""
+    celery_queues = set(sender.app.amqp.queues.consume_from)
+    if sources := _get_sources(celery_queues):
+        periodic.start_thread(partial(_watch, sources, receives_ticks=schedule.get_tick().queue in celery_queues))
+
+
+def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
+    is_starting = True
+    while not _shutdown_flag[0]:
+        try:
+            if is_starting:
+                perspectives.subscribe()
+                hooks.subscribe()
+                for source in sources:  # The broker may have lost the wake-ups that were waiting for a worker.
+                    polling.acknowledge(source)
+                is_starting = False
+            recover_crashed_drains()  # The journals are on this host.
+            if not receives_ticks:  # The worker that does may be stopped, or may not exist.
+                polling.wake_due_sources(sources)
+        except Exception as error:
+            _report_failure(error)
+        if receives_ticks:
+            connection.close()  # It is rarely needed.
+        time.sleep(conf().poll_interval_seconds)
+
+
 def cleanup() -> None:
     """Maintain the delivery log's partitions, and delete stale worker rows and expired deduplication IDs."""
     partitions.create_upcoming(conf().delivery_log_months_ahead)
@@ -83,7 +228,17 @@ def cleanup() -> None:
     deduplication.delete_expired()
 
 
-@queues_task(name="queues.roll_up_counters", ignore_result=True)
-def roll_up_counters() -> None:
-    """Add pending counter deltas to the totals of each source."""
-    counters.roll_up()
+def list_work() -> list[Work]:
+    """Return the periodic work of the queues, which any worker can do."""
+    return [
+        Work(
+            name="roll up counters",
+            function=counters.roll_up,
+            only_if_needed=True,
+            is_needed=lambda: Q(Exists(CounterDelta.objects.all())),
+        ),
+        Work(name="clean up queues", function=cleanup, seconds=3600),
+    ]
+
+
+periodic.PROVIDERS.append(list_work)

@@ -1,7 +1,7 @@
 """Wake-ups: Celery tasks that tell workers to look for new work in the database.
 
-A wake-up carries no data. If it is lost, the work waits for the next poll. Wake-ups are therefore published by a
-background thread, and a broker failure is logged without delaying or failing the caller.
+A wake-up carries no data and never expires. If it is lost, the work waits for the next poll. Wake-ups are therefore
+published by a background thread, and a broker failure is logged without delaying or failing the caller.
 """
 
 import atexit
@@ -33,7 +33,7 @@ class Wakeup:
 
     task: str
     role: str
-    args: tuple[str, ...] = ()
+    args: tuple[object, ...] = ()
     delay_seconds: float = 0
 
     @property
@@ -72,11 +72,6 @@ def send(wakeup: Wakeup) -> None:
     _publisher.schedule(wakeup)
 
 
-def send_wakeup(source: str) -> None:
-    """Publish a drain task from the calling thread, without debouncing. For workers, which may wait for the broker."""
-    _publish(current_app.send_task, DRAIN_WAKEUPS[source])
-
-
 def flush(timeout: float = 1) -> bool:
     """Publish all scheduled wake-ups now. Return False if that takes more than `timeout` seconds.
 
@@ -91,7 +86,6 @@ def _publish(send_task: Callable[..., object], wakeup: Wakeup) -> bool:
             wakeup.task,
             args=wakeup.args,
             queue=wakeup.queue,
-            expires=conf().poll_interval_seconds,
             ignore_result=True,
             retry=False,
         )

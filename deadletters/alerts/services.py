@@ -4,12 +4,12 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 import structlog
-from django.db import DatabaseError, transaction
+from django.db import transaction
 from django.urls import reverse
 from django.utils import translation
 
 from deadletters.alerts import channels
-from deadletters.alerts.channels import AlertNotSent, Notification
+from deadletters.alerts.channels import Notification
 from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, Finding, add_source
 from deadletters.common.text import excerpt
 from deadletters.conf import conf
@@ -45,7 +45,7 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
             with transaction.atomic(), statement_timeout(conf().page_timeout_seconds), translation.override(None):
                 if rule := AlertRule.objects.select_for_update(skip_locked=True).filter(pk=rule_id).first():
                     notified += _check_rule(rule, send)
-        except (AlertNotSent, DatabaseError) as error:
+        except Exception as error:  # One broken rule must not stop the others.
             log.error("alert_rule_failed", rule_id=rule_id, error=mask_text(str(error)))
             failed += 1
     return notified, failed

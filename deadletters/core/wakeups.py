@@ -2,11 +2,15 @@
 
 from dataclasses import replace
 
-from queues import wakeups
+from django.db import transaction
+
+from queues import periodic, wakeups
 from queues.wakeups import Wakeup
 
 DISPATCHER = Wakeup(task="deadletters.dispatch_runs", role="recovery")
 SCHEDULER = Wakeup(task="deadletters.recover_due", role="recovery")
+APPLY_CHANGES = "apply changes"
+"""The name of the periodic work that `wake_scheduler` asks for."""
 
 
 def wake_dispatcher() -> None:
@@ -20,5 +24,6 @@ def wake_dispatcher_after(seconds: float) -> None:
 
 
 def wake_scheduler() -> None:
-    """Ask the scheduler to recover due letters and to continue pending policy updates."""
+    """Ask the scheduler to continue pending policy updates, and to send the letters that an operator has requested."""
+    transaction.on_commit(lambda: periodic.make_due(APPLY_CHANGES), robust=True)
     wakeups.send_on_commit(SCHEDULER)

@@ -24,6 +24,7 @@ from deadletters.audit.log import Actor, record
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.exceptions import error_message
+from deadletters.core.schedule import is_recovery_enabled
 from deadletters.filters.selection import Replay
 from deadletters.groups import refingerprint
 from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
@@ -63,6 +64,8 @@ def check() -> int:
     _register_source_builds()
     refingerprint.update_groups()  # Creates the groups of new letters, and registers the builds that they name.
     _unmute_groups()
+    if not is_recovery_enabled():  # The replays stay pending.
+        return 0
 
     builds_per_service = Counter(build.service for build in live.values())
     named = Generation.objects.filter(pk__in=live).exclude(build=UNVERSIONED)

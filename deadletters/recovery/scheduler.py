@@ -128,8 +128,11 @@ def get_status(now: datetime | None = None, source: str | None = None) -> Schedu
     return SchedulerStatus(source=source, until=suspended_until(scans, now=now), scans=scans)
 
 
-def recover_due(*, seconds: float) -> ScanResult:
-    """Process due letters until none are left or about `seconds` have passed."""
+def recover_due(*, seconds: float, requested_only: bool = False) -> ScanResult:
+    """Process due letters until none are left or about `seconds` have passed.
+
+    With `requested_only`, only the letters for which an operator has chosen "Retry now" are processed.
+    """
     deadline = time.monotonic() + seconds
     refingerprint.refingerprint()  # A letter that was moved by SQL is not recovered before its group is known.
     scan_start = database_now()
@@ -138,20 +141,20 @@ def recover_due(*, seconds: float) -> ScanResult:
         scan_start = previous[0].started_at
     scanned = 0
     while True:
-        count = _process_batch(scan_start)
+        count = _process_batch(scan_start, requested_only=requested_only)
         scanned += count
         if count < SCAN_ROWS or time.monotonic() >= deadline:
             return ScanResult(scanned=scanned, has_more=count == SCAN_ROWS)
 
 
 @transaction.atomic
-def _process_batch(scan_start: datetime) -> int:
+def _process_batch(scan_start: datetime, *, requested_only: bool) -> int:
     """Process the most overdue letters and return their number. None stays due, so none can starve later ones."""
     if not try_lock():
         return 0
     now = database_now()
     with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_due_letters(%s, %s)", [SCAN_ROWS, now])
+        cursor.execute("SELECT deadletters_due_letters(%s, %s, %s)", [SCAN_ROWS, now, requested_only])
         due_ids = [letter_id for (letter_id,) in cursor.fetchall()]
     if not due_ids:
         return 0

@@ -38,7 +38,7 @@ def sweep() -> int:
             break
     for sql in _SWEEPS:
         for _ in range(MAX_BATCHES):
-            with transaction.atomic(), connection.cursor() as cursor:
+            with connection.cursor() as cursor:
                 cursor.execute(sql, params)
                 (count,) = cursor.fetchone()
                 if not count:

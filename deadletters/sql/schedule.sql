@@ -2,11 +2,13 @@
 
 -- Locks and returns up to p_limit open letters that are due for a check, most overdue first. Skips locked letters.
 -- Muted letters are included: the scheduler postpones them, so that later scans need not read them again.
-CREATE FUNCTION deadletters_due_letters(p_limit integer, p_now timestamptz DEFAULT clock_timestamp()) RETURNS SETOF uuid
-LANGUAGE sql AS $$
+CREATE FUNCTION deadletters_due_letters(
+    p_limit integer, p_now timestamptz DEFAULT clock_timestamp(), p_requested_only boolean DEFAULT false
+) RETURNS SETOF uuid LANGUAGE sql AS $$
     SELECT l.dead_letter_id
       FROM wh_dead_letters l
      WHERE l.recovery_status = {{RecoveryStatus.PENDING}} AND l.next_recovery_at <= p_now
+       AND (NOT p_requested_only OR l.operator_disposition = {{Disposition.RETRY_NOW}})
      ORDER BY l.next_recovery_at, l.dead_letter_id
      LIMIT p_limit FOR UPDATE SKIP LOCKED
 $$;

@@ -22,6 +22,7 @@ from deadletters.audit import log
 from deadletters.common.text import truncate
 from deadletters.core.rights import describe_sources
 from deadletters.models import SourceLimit
+from queues import periodic
 from queues.core.redaction import mask
 
 if TYPE_CHECKING:
@@ -125,6 +126,9 @@ class PeriodicTaskAdmin(AuditMixin, beat_admin.PeriodicTaskAdmin):  # type: igno
     def run_tasks(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         for task in queryset:  # Recorded first, because a task that has been sent cannot be rolled back.
             _record(request, "run", task, after={"task": task.task})
+            for work in periodic.get_work():
+                if work.entry and work.entry.task == task.task:  # The task itself only runs work that is due.
+                    periodic.make_due(work.name)
         super().run_tasks(request, queryset)
 
 

@@ -94,6 +94,7 @@ def iter_abandoned(root: Path) -> Iterator[tuple[UUID, Path]]:
         except BlockingIOError:
             continue
         finally:
+            fcntl.flock(descriptor, fcntl.LOCK_UN)  # A process that was forked meanwhile would keep the lock.
             os.close(descriptor)
 
 

@@ -8,7 +8,7 @@ class DueWork(models.Model):
     """The state of one piece of periodic work. See `queues.periodic`.
 
     Attributes:
-        due_at: When the work runs next, or None if its beat entry decides that.
+        due_at: When the work runs next, or None if that follows from `started_at`, as for a beat entry.
         started_at: The start of the latest run. It also identifies the run that holds the lease.
         lease_expiry: Set during a run, and renewed by its process. A time in the past means that the process is gone.
         interruptions: The number of consecutive runs, before the latest, that never ended.

@@ -29,6 +29,7 @@ FILES = [
     "controls.sql",
     "stats.sql",
     "circuits.sql",
+    "polling.sql",
 ]
 
 # Planner settings for functions that run for every message. A queue can grow from empty to millions of rows before

@@ -1,21 +1,37 @@
 """Celery tasks, and the periodic tasks and policies that `migrate` creates."""
 
-import json
 from datetime import timedelta
+from types import SimpleNamespace
+from zoneinfo import ZoneInfo
 
 import pytest
+from celery import current_app
 from django.core.management import call_command
 from django.utils import timezone
-from django_celery_beat.models import PeriodicTask
+from django_celery_beat.models import CrontabSchedule, IntervalSchedule, PeriodicTask
 from django_celery_beat.schedulers import ModelEntry
 
 from deadletters import tasks
-from deadletters.models import FailureGroup, GroupDelta, GroupHour, RecoveryPolicy, RecoveryRun
+from deadletters.core.wakeups import wake_scheduler
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    GroupDelta,
+    GroupHour,
+    PolicyUpdateJob,
+    RecoveryPolicy,
+    RecoveryRun,
+)
 from deadletters.policies.defaults import DEFAULT_POLICIES
-from deadletters.recovery import scheduler
+from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
-from queues.schedule import create_database_entries
-from tests.support.factories import create_letter
+from queues import periodic
+from queues.models import DueWork
+from queues.schedule import OBSOLETE_ENTRIES, create_database_entries
+from queues.tasks import tick
+from tests.support.factories import NOON, create_letter
+from tests.support.scheduling import create_due_letter
 
 pytestmark = pytest.mark.django_db
 
@@ -57,37 +73,36 @@ def test_periodic_tasks_use_registered_tasks_and_queues():
     app.loader.import_default_modules()
     rows = PeriodicTask.objects.exclude(name="celery.backend_cleanup")
 
-    assert rows.count() >= 6
+    assert {row.task for row in rows} == {"queues.tick", "deadletters.recover_due"}
     for row in rows:
         assert row.task in app.tasks
         assert row.queue in {"inbox", "outbox", "perspective", "recovery"}
-        assert isinstance(json.loads(row.args), list)
+        assert row.expire_seconds is None
 
 
 def test_migrate_preserves_edited_defaults():
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES)
     RecoveryPolicy.objects.filter(cause="terminal").update(max_recoveries=7)
     RecoveryPolicy.objects.filter(cause="no_handler").delete()
-    PeriodicTask.objects.filter(task="deadletters.roll_up_counts").update(enabled=False)
+    PeriodicTask.objects.filter(task="deadletters.recover_due").update(enabled=False)
 
     call_command("migrate", verbosity=0)
 
     assert RecoveryPolicy.objects.get(cause="terminal").max_recoveries == 7
     assert RecoveryPolicy.objects.count() == len(DEFAULT_POLICIES) - 1
-    assert not PeriodicTask.objects.get(task="deadletters.roll_up_counts").enabled
+    assert not PeriodicTask.objects.get(task="deadletters.recover_due").enabled
 
 
 def test_periodic_tasks_follow_renamed_queues_unless_edited(settings):
-    rows = PeriodicTask.objects.filter(task__startswith="deadletters.")
-    rows.filter(task="deadletters.cleanup").update(headers="{}")  # As an earlier version created it.
-    rows.filter(task="deadletters.apply_retention").update(queue="slow")
+    rows = PeriodicTask.objects.exclude(name="celery.backend_cleanup")
+    rows.filter(task="deadletters.recover_due").update(headers="{}")  # As an earlier version created it.
+    rows.filter(task="queues.tick").update(queue="slow")
 
     for name in ("first", "second", "recovery"):
         settings.QUEUES = {**settings.QUEUES, "CELERY_QUEUES": {"recovery": name}}
         create_database_entries()
 
-        assert dict(rows.exclude(queue=name).values_list("task", "queue")) == {"deadletters.apply_retention": "slow"}
-        assert PeriodicTask.objects.get(task="queues.cleanup").queue == "inbox"
+        assert dict(rows.exclude(queue=name).values_list("task", "queue")) == {"queues.tick": "slow"}
 
 
 def test_missed_schedule_runs_once():
@@ -109,17 +124,118 @@ def test_duplicate_task_recovers_each_letter_once():
     assert run.scope == {"letters": [str(letter.pk)]}
 
 
-def test_task_requeues_itself_while_work_remains(monkeypatch, configure):
-    wakeups = []
-    monkeypatch.setattr(tasks.wakeups, "send", wakeups.append)
+def test_upgrade_deletes_only_obsolete_entries_and_keeps_the_edited_schedule():
+    hourly = IntervalSchedule.objects.create(every=1, period="hours")
+    schedule = PeriodicTask.objects.filter(task="deadletters.recover_due")
+    schedule.update(interval=hourly, enabled=False, expire_seconds=60)
+    for name, task in OBSOLETE_ENTRIES.items():
+        PeriodicTask.objects.create(name=name, task=task, interval=hourly)
+    PeriodicTask.objects.filter(name="queues: cleanup").update(task="shop.cleanup")
+    PeriodicTask.objects.create(name="mine", task="queues.cleanup", interval=hourly)
+
+    create_database_entries()
+
+    names = set(PeriodicTask.objects.values_list("name", flat=True))
+    assert names == {"queues: tick", "dead letters: recover due letters", "queues: cleanup", "mine"}
+    assert schedule.values_list("interval", "enabled", "expire_seconds").get() == (hourly.pk, False, None)
+
+
+@pytest.mark.parametrize("name", sorted({*OBSOLETE_ENTRIES.values()} - {"queues.drain", "deadletters.dispatch_runs"}))
+def test_obsolete_task_runs_the_due_work(name):
+    create_letter()
+
+    app.tasks[name](*(["memory"] if name == "deadletters.import_letters" else []))
+
+    assert FailureGroup.objects.count() == 1
+
+
+def test_backlog_of_due_letters_continues_without_waiting_for_the_schedule(monkeypatch, configure):
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 1)
     configure(DRAIN_SECONDS=0.000_001)
-    letters = [create_letter(next_recovery_at=timezone.now()) for _ in range(2)]
+    letters = [create_due_letter() for _ in range(3)]
 
-    tasks.recover_due()
-    assert [wakeup.task for wakeup in wakeups] == ["deadletters.recover_due"]
-    tasks.recover_due()
-    tasks.recover_due()
+    for _ in letters:
+        tick()
 
     assert RecoveryRun.objects.count() == len(letters)
-    assert len(wakeups) == 2
+
+
+def edit_schedule(**values):
+    PeriodicTask.objects.filter(task="deadletters.recover_due").update(**values)
+
+
+def is_recovered_after(**age):
+    """Return whether any path starts a run for a due letter, if the last scan had this age."""
+    create_due_letter()
+    runs = RecoveryRun.objects.count()
+    DueWork.objects.update(due_at=None, started_at=timezone.now() - timedelta(**age))
+    app.tasks["deadletters.recover_due"]()
+    tick()
+    periodic.run_due(["recovery"], beside_handlers=True)
+    return RecoveryRun.objects.count() > runs
+
+
+def test_edited_interval_governs_recovery():
+    edit_schedule(interval=IntervalSchedule.objects.create(every=1, period="hours"))
+
+    assert (is_recovered_after(minutes=59), is_recovered_after(minutes=61)) == (False, True)
+
+
+def test_crontab_governs_recovery_in_its_own_time_zone():
+    hour = (timezone.now().astimezone(ZoneInfo("Asia/Tokyo")) - timedelta(hours=3)).hour
+    edit_schedule(interval=None, crontab=CrontabSchedule.objects.create(minute="0", hour=hour, timezone="Asia/Tokyo"))
+
+    assert (is_recovered_after(hours=2), is_recovered_after(hours=5)) == (False, True)
+
+
+@pytest.mark.parametrize("has_rows", [True, False])
+def test_override_in_beat_schedule_governs_recovery(has_rows, monkeypatch):
+    monkeypatch.setattr("queues.schedule.apps", SimpleNamespace(is_installed=lambda _: has_rows))
+    entry = {"task": "deadletters.recover_due", "schedule": 3600}
+    monkeypatch.setitem(current_app.conf.beat_schedule, "dead letters: recover due letters", entry)
+
+    assert (is_recovered_after(minutes=59), is_recovered_after(minutes=61)) == (False, True)
+
+
+@pytest.mark.parametrize("edit", [{"enabled": False}, {"expires": NOON - timedelta(days=9999)}, {"task": "shop.other"}])
+def test_disabled_schedule_stops_recovery_on_every_path(edit):
+    edit_schedule(**edit)
+
+    assert not is_recovered_after(days=1)
+    periodic.run_due(everything=True)
+    assert not RecoveryRun.objects.exists()
+
+
+def test_policy_changes_and_requested_retries_continue_while_the_schedule_is_disabled(
+    django_capture_on_commit_callbacks,
+):
+    edit_schedule(enabled=False)
+    tick()
+    due, requested = create_due_letter(), create_due_letter()
+    PolicyUpdateJob.objects.create(cause=due.cause)
+    tick()
+    assert not PolicyUpdateJob.objects.exists()
+
+    DeadLetter.objects.filter(pk=requested.pk).update(operator_disposition=Disposition.RETRY_NOW)
+    with django_capture_on_commit_callbacks(execute=True):
+        wake_scheduler()
+    tick()
+
+    assert RecoveryRun.objects.get().scope == {"letters": [str(requested.pk)]}
+
+
+def test_new_handler_recovers_nothing_until_the_schedule_is_enabled(monkeypatch):
+    calls = []
+    monkeypatch.setattr(builds.missing_handlers, "start_recovery", lambda: calls.append(True))
+    for is_enabled in (False, True):
+        edit_schedule(enabled=is_enabled)
+        builds.check()
+        assert len(calls) == is_enabled
+
+
+def test_idle_tick_makes_few_queries(django_assert_max_num_queries):
+    tick()
+    tick()
+
+    with django_assert_max_num_queries(4):
+        tick()

@@ -185,7 +185,8 @@ class Shop:
 
 
 def expire_leases() -> None:
-    """Expire the leases of all sources."""
+    """Expire the leases of all sources, and of periodic work."""
     with connection.cursor() as cursor:
         for table in (*SOURCES, "wh_streams"):
             cursor.execute(f"UPDATE {table} SET lease_expiry = now() - interval '1 s' WHERE lease_token IS NOT NULL")
+        cursor.execute("UPDATE queues_due_work SET lease_expiry = now() - interval '1 s' WHERE lease_expiry > now()")

@@ -3,11 +3,11 @@
 import json
 
 import pytest
-from celery import current_app
 
-from deadletters import tasks
 from deadletters.connectors import ConnectorError
 from deadletters.models import ConnectorState, DeadLetter, OperatorAction
+from queues import periodic
+from queues.tasks import tick
 from tests.support import shell
 from tests.support.connectors import build_message, recover_and_drain
 from tests.support.factories import create_user
@@ -103,21 +103,12 @@ def test_missing_file_is_an_error(tmp_path):
     assert shell.run("import", "--file", tmp_path / "missing").code == 1
 
 
-def test_periodic_task_queues_an_import_for_each_connector(memory):
-    with current_app.connection_for_read() as broker, broker.SimpleQueue("recovery") as queue:
-        queue.clear()
-        tasks.import_letters.run()
-        message = queue.get(timeout=30)
-        message.ack()
-
-    assert (message.headers["task"], message.payload[0]) == (tasks.import_letters.name, ["memory"])
-
-
-def test_task_imports_and_saves_errors_instead_of_raising(memory):
+def test_tick_imports_and_saves_errors_instead_of_raising(memory):
     memory.failed.append(build_message())
-    tasks.import_letters.run("memory")
+    tick()
     memory.error = ConnectorError("no such queue")
-    tasks.import_letters.run("memory")
+    periodic.make_due("import memory")
+    tick()
 
     assert DeadLetter.objects.count() == 1
     assert ConnectorState.objects.get().last_error == "no such queue"

@@ -9,10 +9,8 @@ from django.utils import timezone
 from deadletters.connectors import ConnectorError
 from deadletters.core import permissions
 from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryStatus
-from queues import heartbeat
+from queues import heartbeat, periodic
 from queues.models import ServiceInstance
-from queues.schedule import PERIODIC_TASKS
-from queues.wakeups import DRAIN_TASK
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.scheduling import create_due_letter, refreshed
@@ -25,11 +23,13 @@ def get_failed_tasks(result):
     return [line["task"] for line in parse_json_lines(result) if not line["success"]]
 
 
-def test_every_periodic_task_runs_except_the_queue_polls():
+def test_all_work_runs_whether_or_not_it_is_due():
+    run("run-scheduled")
+
     result = run("run-scheduled", "--json")
 
     assert result.code == 0, result.out
-    expected = [task.name for task in PERIODIC_TASKS if task.task != DRAIN_TASK]
+    expected = [work.name for work in periodic.get_work()]
     assert [line["task"] for line in parse_json_lines(result)] == expected
 
 
@@ -63,7 +63,7 @@ def test_failed_import_fails_the_command_but_skips_no_task(settings):
 
     result = run("run-scheduled", "--json")
 
-    assert (result.code, get_failed_tasks(result)) == (1, ["dead letters: import letters"])
+    assert (result.code, get_failed_tasks(result)) == (1, ["import memory"])
     assert refreshed(letter).recovery_status == RecoveryStatus.RECOVERING
 
 
@@ -74,7 +74,7 @@ def test_failed_alert_rule_fails_the_command():
 
     result = run("run-scheduled", "--json")
 
-    assert (result.code, get_failed_tasks(result)) == (1, ["dead letters: check alerts"])
+    assert (result.code, get_failed_tasks(result)) == (1, ["check alerts"])
 
 
 def test_user_who_may_not_purge_cannot_run_retention():

@@ -6,7 +6,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,7 +22,8 @@ from deadletters.standalone.embedded.services import Services, create_services, 
 from tests.support.workers import CREATE_EFFECTS_TABLE, Shop, eventually, start_fork_server
 
 CELERY = ("-m", "celery", "-A", "deadletters.standalone")
-WORKER = ("worker", "-Q", "inbox,outbox,perspective,recovery", "-l", "INFO", "--without-mingle", "--without-gossip")
+QUEUES = "inbox,outbox,perspective,recovery"
+WORKER = ("worker", "-l", "INFO", "--without-mingle", "--without-gossip")
 PROCESSES = 4
 
 
@@ -78,8 +79,10 @@ class Cluster(Shop):
         eventually(lambda: not self.get_queued(payloads), "every message is deleted")
         assert self.get_effects(payloads) == sorted(payloads)
 
-    def start_worker(self, pool: str = "prefork") -> None:
-        self.worker = self.start(*CELERY, *WORKER, "--concurrency", str(PROCESSES), "--pool", pool)
+    def start_worker(self, pool: str = "prefork", *, queues: str = QUEUES, options: Sequence[str] = ()) -> None:
+        self.worker = self.start(
+            *CELERY, *WORKER, "--concurrency", str(PROCESSES), "--pool", pool, "-Q", queues, *options
+        )
         eventually(lambda: " ready." in self.log(self.worker), "the worker is ready")
 
     def kill_worker(self) -> None:
@@ -109,8 +112,7 @@ def start_cluster(directory: Path) -> Iterator[Cluster]:
         assert cluster.run("migrate", "--verbosity=0").wait() == 0, cluster.log()
         cluster.execute(CREATE_EFFECTS_TABLE)
         cluster.beat = cluster.start(*CELERY, "beat", "--pidfile=")
-        # A wake-up expires after the poll interval. On a busy machine, it may take longer than that to be received.
-        cluster.settings = {"POLL_INTERVAL_SECONDS": 60, "SHUTDOWN_GRACE_SECONDS": 1}
+        cluster.settings = {"POLL_INTERVAL_SECONDS": 3, "SHUTDOWN_GRACE_SECONDS": 1}
         cluster.start_worker()
         stack.callback(cluster.kill_worker)
         yield cluster

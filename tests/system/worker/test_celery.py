@@ -3,6 +3,7 @@
 Handlers of `test.Gate` messages block until the file `cluster.gate` exists. "Effects" are the rows that handlers write.
 """
 
+import json
 import signal
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from deadletters.models import RecoveryStatus
 from queues.core.outcomes import Cause
 from tests.support.workers import TIMEOUT, eventually
-from tests.system.worker.cluster import PROCESSES, start_cluster, unique_payloads
+from tests.system.worker.cluster import PROCESSES, QUEUES, start_cluster, unique_payloads
 
 DEAD_LETTER_AND_RECOVER = """
 from django.core.management import call_command
@@ -44,6 +45,33 @@ def cluster(shared_cluster):
         shared_cluster.start_worker()
     yield shared_cluster
     shared_cluster.gate.touch()
+
+
+@pytest.fixture
+def stopped_cluster(shared_cluster):
+    """The cluster without a worker. The test starts its own."""
+    shared_cluster.kill_worker()
+    shared_cluster.gate.unlink(missing_ok=True)
+    yield shared_cluster
+    shared_cluster.gate.touch()
+    shared_cluster.kill_worker()
+
+
+def wait_for_all_work(cluster):
+    """Make all periodic work due, and wait until it has succeeded."""
+    cluster.execute("UPDATE queues_due_work SET due_at = now(), succeeded_at = NULL WHERE name <> 'tick'")
+    statement = "SELECT name FROM queues_due_work WHERE succeeded_at IS NULL"
+    eventually(lambda: not cluster.execute(statement), "the periodic work has run")
+
+
+def insert_without_wakeup(cluster):
+    payloads = unique_payloads(1)
+    cluster.execute(
+        "INSERT INTO wh_inbox (message_id, message_type, event_data)"
+        " VALUES (gen_random_uuid(), 'test.Good', to_jsonb(%s::text))",
+        *payloads,
+    )
+    return payloads
 
 
 def start_at_gate(cluster, message_type="test.Gate", **options):
@@ -100,14 +128,47 @@ def test_wakeups_deliver_every_source_without_beat(cluster):
 
 @pytest.mark.slow
 def test_poll_finds_a_message_without_a_wakeup(cluster):
-    payloads = unique_payloads(1)
-    cluster.execute(
-        "INSERT INTO wh_inbox (message_id, message_type, event_data)"
-        " VALUES (gen_random_uuid(), 'test.Good', to_jsonb(%s::text))",
-        *payloads,
-    )
+    cluster.assert_handled_once(insert_without_wakeup(cluster))
 
-    cluster.assert_handled_once(payloads)
+
+@pytest.mark.slow
+def test_poll_continues_if_no_worker_receives_the_ticks(stopped_cluster):
+    stopped_cluster.start_worker(queues="inbox", options=["--concurrency=1"])
+
+    for _ in range(2):
+        stopped_cluster.assert_handled_once(insert_without_wakeup(stopped_cluster))
+
+
+@pytest.mark.slow
+def test_periodic_work_runs_in_a_single_process_that_is_replaced_after_each_task(stopped_cluster):
+    cluster = stopped_cluster
+    cluster.start_worker(options=["--concurrency=1", "--max-tasks-per-child=1"])
+    wait_for_all_work(cluster)
+
+    payload = start_at_gate(cluster)
+    wait_for_all_work(cluster)
+
+    cluster.gate.touch()
+    cluster.assert_handled_once([payload])
+
+
+@pytest.mark.slow
+def test_late_wakeup_overtakes_a_backlog_of_ordinary_tasks(stopped_cluster):
+    cluster, (payload, *tasks) = stopped_cluster, unique_payloads(61)
+    with cluster.beat_paused():
+        cluster.start_worker(queues=f"{QUEUES},shop", options=["--concurrency=2"])
+        cluster.run_python(f"from tests.system.worker.shop.tasks import work\nfor each in {tasks}:"
+                           " work.apply_async([each], queue='shop')")  # fmt: skip
+        eventually(lambda: len(cluster.starts("task")) == 2, "every process is busy")
+        cluster.send("test.Good", payload)
+        with cluster.connect_to_broker() as broker:
+            assert json.loads(broker.lindex(*broker.keys("*-inbox"), 0))["headers"]["expires"] is None
+
+        cluster.gate.touch()
+        cluster.assert_handled_once([payload])
+
+    starts = cluster.starts()
+    assert len(set(starts[: starts.index(payload)]) & set(tasks)) <= 6
 
 
 @pytest.mark.slow
@@ -132,6 +193,7 @@ def test_other_work_continues_while_slow_messages_occupy_every_process(cluster):
     cluster.run_python(DEAD_LETTER_AND_RECOVER.format(payloads=recovered, rate=1))
 
     cluster.assert_handled_once([published, *recovered])
+    wait_for_all_work(cluster)
     cluster.gate.touch()
     cluster.assert_handled_once(slow)
 

@@ -16,6 +16,7 @@ from queues.models import ServiceInstance
 from tests.support.factories import create_letter, create_user
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts
+from tests.support.workers import expire_leases
 
 pytestmark = pytest.mark.slow
 
@@ -34,13 +35,18 @@ def prepare_run(shop, message_type):
     return services.prepare(user=user, scope=Matching(filters=LetterFilter())), user
 
 
+def run_scheduled(shop, kill_at):
+    expire_leases()
+    return shop.run("dead_letters", "run-scheduled", TEST_KILL_AT=kill_at).wait()
+
+
 def complete_run(shop, message_type, kill_at, canary=2):
     """Start a run, and alternate the dispatcher and a drainer until it ends. Return it and the abnormal exits."""
     run_id, user = prepare_run(shop, message_type)
     services.start(user=user, run_id=run_id, plan=Plan(canary=canary, ramp=0), count=COUNT)
     statuses = []
     for _ in range(10):
-        statuses.append(shop.run("dead_letters", "run-scheduled", TEST_KILL_AT=kill_at).wait())
+        statuses.append(run_scheduled(shop, kill_at))
         statuses += shop.drain_to_the_end(TEST_KILL_AT=kill_at)
         run = RecoveryRun.objects.get(pk=run_id)
         if run.state in (RunState.FINISHED, RunState.STOPPED):
@@ -80,7 +86,7 @@ def test_snapshot_is_taken_once_despite_a_kill(shop, monkeypatch):
     monkeypatch.setattr(services, "MAX_INLINE_SNAPSHOT", 0)
     run_id, _ = prepare_run(shop, "test.Good")
 
-    statuses = [shop.run("dead_letters", "run-scheduled", TEST_KILL_AT="after_snapshot").wait() for _ in range(2)]
+    statuses = [run_scheduled(shop, "after_snapshot") for _ in range(2)]
 
     assert statuses == [KILLED, 0]
     assert RecoveryRun.objects.get(pk=run_id).state == RunState.READY
@@ -114,7 +120,7 @@ def test_each_group_is_replayed_once_despite_a_kill(shop, point):
     rollup.roll_up()
     drain_on_build(shop, NEW_BUILD)
 
-    statuses = [shop.run("dead_letters", "run-scheduled", TEST_KILL_AT=point).wait() for _ in range(2)]
+    statuses = [run_scheduled(shop, point) for _ in range(2)]
 
     assert statuses == [KILLED, 0]
     assert RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation=NEW_BUILD).count() == 3

@@ -1,0 +1,85 @@
+"""Wake the sources that have due messages: delayed ones, expired leases, and those whose wake-up was lost."""
+
+from collections.abc import Collection
+from dataclasses import replace
+from datetime import timedelta
+from functools import cache
+
+from django.db import connection
+
+from queues import heartbeat, wakeups
+from queues.conf import conf
+from queues.core.dead_letters import REMOTE_PREFIX
+from queues.core.registry import registry
+from queues.core.sources import OUTBOX, Queue
+from queues.models import PendingWakeup
+
+MAX_RESEND_DELAY = timedelta(minutes=5)
+
+_WAITING_LANES = """
+SELECT 'wh_inbox', * FROM queues_waiting_lanes_wh_inbox('wh_inbox', %(grace)s)
+UNION ALL
+SELECT 'wh_outbox', * FROM queues_waiting_lanes_wh_outbox('wh_outbox', %(grace)s)
+UNION ALL
+SELECT q.name, l.*
+  FROM (SELECT 'wh_perspective_events:' || perspective_name FROM queues_perspective_subscriptions
+        UNION
+        SELECT 'wh_perspective_events:' || unnest(%(perspectives)s::text[])) AS q(name)
+ CROSS JOIN LATERAL queues_waiting_lanes_wh_perspective_events(q.name, %(grace)s) l
+"""
+
+_RECORD_WAKEUP = """
+INSERT INTO queues_pending_wakeups AS w (name) VALUES (%s)
+ON CONFLICT (name) DO UPDATE SET resend_at = excluded.resend_at + least((excluded.resend_at - w.first_sent_at) / 2, %s)
+ WHERE w.resend_at <= excluded.resend_at
+"""
+
+
+def find_due_sources() -> set[str]:
+    """Return the sources in which some worker could make progress now. Usually makes one query."""
+    perspectives = [projection.perspective for projection in registry.projections()]
+    grace = timedelta(seconds=conf().unhandled_grace_seconds)
+    with connection.cursor() as cursor:
+        cursor.execute(_WAITING_LANES, {"grace": grace, "perspectives": perspectives})
+        rows = cursor.fetchall()
+    get_handled_types = cache(heartbeat.get_handled_types)  # Other workers may have other handlers.
+    sources = set()
+    for name, lane, is_overdue in rows:
+        queue = Queue.named(name)
+        if queue.perspective:
+            is_due = queue.perspective in perspectives or get_handled_types(queue.perspective)
+        elif queue.source == OUTBOX:
+            is_due = lane is None or not lane.startswith(REMOTE_PREFIX)
+        else:  # An overdue type without a handler is dead-lettered.
+            is_due = lane is None or is_overdue or registry.get(lane) or lane in get_handled_types()
+        if is_due:
+            sources.add(queue.source)
+    return sources
+
+
+def wake_due_sources(sources: Collection[str]) -> None:
+    """Wake those of the sources that have due messages."""
+    if sources:
+        for source in sorted(find_due_sources().intersection(sources)):
+            wake(source)
+
+
+def wake(source: str) -> None:
+    """Request a drain, unless the previous request is still waiting for a worker.
+
+    That request may have been lost, so it is repeated at growing intervals: half of the wait so far.
+    """
+    with connection.cursor() as cursor:
+        cursor.execute(_RECORD_WAKEUP, [_get_name(source), MAX_RESEND_DELAY])
+        if cursor.rowcount:
+            wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], args=(source, True)))
+
+
+def acknowledge(source: str) -> None:
+    """Let `wake` send its next request at once."""
+    PendingWakeup.objects.filter(name=_get_name(source)).delete()
+
+
+def _get_name(source: str) -> str:
+    # Services that share the database can have their own brokers and queues.
+    return f"{conf().service} {wakeups.DRAIN_WAKEUPS[source].queue} {source}"

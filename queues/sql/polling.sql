@@ -1,0 +1,30 @@
+-- Finding out whether {{work}} needs a drain.
+
+-- Returns the lanes of a queue from which a drainer could claim now, and whether they have been due for p_grace. The
+-- lane is NULL for streams that have no lane yet. This must not exclude more than queues_claim_limit_{{work}} does.
+-- Locks nothing.
+CREATE FUNCTION queues_waiting_lanes_{{work}}(p_queue text, p_grace interval)
+RETURNS TABLE (lane text, is_overdue boolean) LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_now timestamptz := clock_timestamp();
+    v_lanes text[] := ARRAY(
+        SELECT l.name FROM queues_list_lanes_{{work}}(p_queue, '', 100000) AS l(name)
+         WHERE NOT EXISTS (
+               SELECT FROM queues_pauses p
+                WHERE p.source = '{{work}}' AND (p.kind = 'source' OR p.value = l.name)
+                  AND (p.until IS NULL OR p.until > v_now))
+           AND NOT EXISTS (
+               SELECT FROM queues_circuits c
+                WHERE '{{work}}' = 'wh_outbox' AND c.name = l.name AND c.state <> 'closed' AND c.retry_at > v_now));
+BEGIN
+    RETURN QUERY
+    SELECT DISTINCT due.lane, EXISTS (SELECT FROM queues_due_lanes_{{work}}(p_queue, ARRAY[due.lane], p_grace))
+      FROM queues_due_lanes_{{work}}(p_queue, v_lanes, interval '0') due
+    UNION ALL
+    SELECT NULL, false
+     WHERE EXISTS (SELECT FROM wh_arrivals a WHERE a.queue = p_queue)
+        OR EXISTS (
+           SELECT FROM wh_streams s
+            WHERE s.queue = p_queue AND s.lane IS NULL AND s.due_at <= v_now AND s.version > 0
+              AND s.lease_token IS NULL);
+END $$;

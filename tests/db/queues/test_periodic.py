@@ -1,0 +1,140 @@
+"""Periodic work runs when it is due, once at a time, whatever other work does."""
+
+import threading
+from concurrent.futures import wait
+from datetime import timedelta
+
+import pytest
+from django.db.models.functions import Now
+
+from queues import periodic
+from queues.models import DueWork
+from queues.periodic import Work
+from tests.support.workers import TIMEOUT, eventually, expire_leases
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def calls():
+    return []
+
+
+@pytest.fixture
+def add_work(monkeypatch, calls):
+    """Replace the periodic work. The function that is returned adds work that has been due for `minutes`."""
+    works = []
+    monkeypatch.setattr(periodic, "PROVIDERS", [lambda: works])
+
+    def add(name, minutes=1, function=lambda: None, **options):
+        works.append(Work(name=name, function=lambda: calls.append(name) or function(), **options))
+        DueWork.objects.create(name=name, due_at=Now() - timedelta(minutes=minutes))
+
+    return add
+
+
+def test_overdue_work_runs_once_and_oldest_first(add_work, calls):
+    for name, minutes in (("recent", 1), ("future", -1), ("old", 1440)):
+        add_work(name, minutes)
+
+    periodic.run_due()
+    periodic.run_due()
+
+    assert calls == ["old", "recent"]
+
+
+def test_work_runs_only_on_workers_of_its_queue(add_work, calls):
+    add_work("recovery", role="recovery")
+    add_work("anywhere")
+
+    periodic.run_due(["inbox"])
+
+    assert calls == ["anywhere"]
+
+
+@pytest.mark.parametrize("error", [ValueError, SystemExit])
+def test_failure_is_recorded_and_stops_no_other_work(add_work, calls, error):
+    secret = "hunter2" * 2
+
+    def fail():
+        raise error(f"password={secret}")
+
+    add_work("broken", 2, fail)
+    add_work("alerts")
+
+    periodic.run_due()
+    periodic.run_due()
+
+    row = DueWork.objects.get(name="broken")
+    assert calls == ["broken", "alerts"]
+    assert (row.succeeded_at, error.__name__ in row.error, secret in row.error) == (None, True, False)
+
+
+def test_backlog_continues_behind_other_work(add_work, calls):
+    add_work("backlog", 2, lambda: True)
+    periodic.run_due()
+    add_work("alerts")
+
+    periodic.run_due()
+
+    assert calls == ["backlog", "alerts", "backlog"]
+
+
+def test_request_during_a_run_is_not_lost(add_work, calls):
+    add_work("changes", function=lambda: len(calls) == 1 and periodic.make_due("changes"))
+
+    for _ in range(3):
+        periodic.run_due()
+
+    assert calls == ["changes", "changes"]
+
+
+def test_leased_work_is_taken_over_only_after_its_lease_expires(add_work, calls):
+    add_work("killed")
+    DueWork.objects.update(lease_expiry=Now() + periodic.LEASE)
+    periodic.run_due()
+    assert calls == []
+
+    expire_leases()
+    periodic.run_due(beside_handlers=True)
+
+    assert calls == ["killed"]
+
+
+def test_work_that_keeps_losing_its_process_does_not_run_beside_handlers(add_work, calls):
+    add_work("killer")
+    DueWork.objects.update(lease_expiry=Now(), interruptions=periodic.MAX_INTERRUPTIONS - 1)
+    periodic.run_due(beside_handlers=True)
+    assert calls == []
+
+    periodic.run_due()
+
+    assert (calls, DueWork.objects.get(name="killer").interruptions) == (["killer"], 0)
+
+
+def test_work_that_another_process_has_run_meanwhile_is_skipped(add_work, calls):
+    add_work("first", 2, lambda: DueWork.objects.filter(name="second").update(started_at=Now()))
+    add_work("second")
+
+    periodic.run_due()
+
+    assert calls == ["first"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_hanging_work_keeps_its_lease_and_delays_no_other_work(add_work, calls, monkeypatch):
+    monkeypatch.setattr(periodic, "LEASE", timedelta(seconds=0.3))
+    gate = threading.Event()
+    add_work("import", 2, lambda: not gate.wait())
+    add_work("alerts")
+    expiry = DueWork.objects.filter(name="import").values_list("lease_expiry", flat=True)
+    runs = periodic.run_due(patience=0.1)
+    try:
+        assert runs["alerts"].result(TIMEOUT) == ""
+        first_expiry = eventually(expiry.get, "the lease is taken")
+        eventually(lambda: expiry.get() > first_expiry, "the lease is renewed")
+        wait(periodic.run_due().values(), TIMEOUT)
+        assert sorted(calls) == ["alerts", "import"]
+    finally:
+        gate.set()
+        wait(runs.values(), TIMEOUT)

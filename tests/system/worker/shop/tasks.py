@@ -1,0 +1,15 @@
+"""An ordinary Celery task, for a worker that the project shares with the queues."""
+
+import time
+
+from celery import shared_task
+
+from tests.system.worker.shop.handlers import get_path, wait_for_gate
+
+
+@shared_task(name="shop.work")
+def work(payload):
+    with get_path("starts").open("a") as file:
+        file.write(f"task {payload}\n")
+    wait_for_gate()
+    time.sleep(0.2)
