@@ -10,7 +10,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import Future, wait
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 
@@ -184,7 +184,9 @@ def run_due(
     states = [state for state in states if state.is_enabled and not state.is_running]
     if beside_handlers:
         states = [state for state in states if state.interruptions < MAX_INTERRUPTIONS]
-    if not everything:
+    if everything:  # Earlier work of this pass can make later work needed.
+        states = [replace(state, is_needed=True) for state in states]
+    else:
         due_times = {state.work.name: due_at for state in states if (due_at := state.due_at) and due_at <= state.now}
         states = sorted((s for s in states if s.work.name in due_times), key=lambda state: due_times[state.work.name])
 
