@@ -1,7 +1,6 @@
 """Celery tasks. All state is in the database, so a task may be lost, late, repeated or interrupted."""
 
 import math
-import mmap
 import threading
 import time
 from collections import Counter
@@ -13,11 +12,11 @@ from typing import Any
 
 import structlog
 from celery import Task, shared_task
-from celery.signals import worker_process_shutdown, worker_ready, worker_shutting_down
+from celery.signals import worker_process_shutdown, worker_ready
 from django.db import OperationalError, connection
 from django.db.models import Exists, Q
 
-from queues import deduplication, heartbeat, hooks, periodic, perspectives, polling, schedule, wakeups
+from queues import deduplication, heartbeat, hooks, periodic, perspectives, polling, schedule, shutdown, wakeups
 from queues.conf import conf
 from queues.core.redaction import mask_and_truncate
 from queues.core.sources import SOURCES
@@ -47,8 +46,6 @@ MAX_EMPTY_DRAINS = 10
 MERGE_SECONDS = 0.25
 """For this long after a poll, or a drain of such a backlog, further wake-ups are merged into a single later one."""
 
-_shutdown_flag = mmap.mmap(-1, 1)
-"""Shared memory, allocated before the pool is forked. Only Celery's main process is told about a shutdown."""
 _empty_drains: Counter[str] = Counter()
 _last_times: dict[str, float] = {}
 """The `time.monotonic()` at which this process last drained each source, polled, and recorded a tick."""
@@ -68,12 +65,6 @@ def _get_sources(celery_queues: Collection[str]) -> list[str]:
     return [source for source, wakeup in wakeups.DRAIN_WAKEUPS.items() if wakeup.queue in celery_queues]
 
 
-@worker_shutting_down.connect
-def request_shutdown(**_: Any) -> None:
-    """Make the drains in all of this worker's processes finish their running handlers and release the rest."""
-    _shutdown_flag[0] = 1
-
-
 @worker_process_shutdown.connect
 def flush_wakeups(**_: Any) -> None:
     """Publish the wake-ups of a pool process, which exits without calling the `atexit` functions."""
@@ -81,6 +72,7 @@ def flush_wakeups(**_: Any) -> None:
 
 
 @queues_task(name=wakeups.DRAIN_TASK)
+@shutdown.defer_sigterm()
 def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
     """Drain a source for DRAIN_SECONDS, and request another drain if messages remain.
 
@@ -97,13 +89,13 @@ def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
     has_ended = threading.Event()
 
     def poll_while_busy() -> None:
-        while not has_ended.wait(1) and not _shutdown_flag[0]:
+        while not has_ended.wait(1) and not shutdown.is_requested():
             _poll(celery_queues, draining=sources)
 
     poller = periodic.start_thread(poll_while_busy)
     try:
         report = drain(
-            *sources, seconds=conf().drain_seconds, should_stop=lambda: _shutdown_flag[0] == 1, on_backlog=polling.wake
+            *sources, seconds=conf().drain_seconds, should_stop=shutdown.is_requested, on_backlog=polling.wake
         )
     finally:
         has_ended.set()
@@ -178,7 +170,7 @@ def _wait_for_work(celery_queues: Collection[str]) -> None:
     while (runs := periodic.get_unfinished(seconds)) and time.monotonic() < deadline:
         if not wait(runs, timeout=1).not_done:
             return
-        if _get_age("poll") >= conf().poll_interval_seconds and not _shutdown_flag[0]:
+        if _get_age("poll") >= conf().poll_interval_seconds and not shutdown.is_requested():
             _poll(celery_queues)
 
 
@@ -201,7 +193,7 @@ def start_watching(sender: Any, **_: Any) -> None:
 
 def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
     is_starting = True
-    while not _shutdown_flag[0]:
+    while not shutdown.is_requested():
         try:
             if is_starting:
                 perspectives.subscribe()

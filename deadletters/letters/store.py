@@ -21,7 +21,14 @@ from deadletters.models import DeadLetter
 from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
 from queues import outbox
 from queues.conf import conf
-from queues.core.dead_letters import ALREADY_APPLIED, FailedMessage, LoadedRecovery, RecoveryAttempt, RejectedMessage
+from queues.core.dead_letters import (
+    ALREADY_APPLIED,
+    FailedMessage,
+    LoadedRecovery,
+    MessageIdentity,
+    RecoveryAttempt,
+    RejectedMessage,
+)
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
@@ -110,6 +117,11 @@ class Store:
                 updated_items += cursor.fetchone()[0]
         if updated_items:
             wakeups.wake_dispatcher()
+
+    def settle_late_publish(self, message: MessageIdentity) -> None:
+        """Mark the letter of a published message as redelivered; see `deadletters_settle_late_publish`."""
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT deadletters_settle_late_publish(%s, %s, %s, %s)", list(message))
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int

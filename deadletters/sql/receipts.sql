@@ -155,3 +155,46 @@ BEGIN
     GET DIAGNOSTICS v_count = ROW_COUNT;
     RETURN v_count;
 END $$;
+
+-- Records that a destination has accepted an outbox message which was dead-lettered while it was being published.
+--
+-- The letter becomes redelivered, even if it was held or given up, and stops blocking its stream. If it has been edited
+-- or its message has failed at a consumer, the publish does not settle it, and it is held for an operator instead.
+--
+-- p_letter: the letter that the message was recovered from, or NULL.
+-- Locks: the letter, its token, streams, messages, then occurrences and items.
+CREATE FUNCTION deadletters_settle_late_publish(
+    p_message uuid, p_position bigint, p_cycle integer, p_letter uuid, p_now timestamptz DEFAULT clock_timestamp()
+) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_id uuid := coalesce(p_letter, (SELECT * FROM deadletters_find_letters('wh_outbox', ARRAY[p_message])));
+    v_letter wh_dead_letters;
+    v_token deadletters_recovery_tokens;
+BEGIN
+    SELECT * INTO v_letter FROM wh_dead_letters WHERE dead_letter_id = v_id FOR UPDATE;
+    IF NOT FOUND OR p_letter IS NULL AND deadletters_stream_position(v_letter) IS DISTINCT FROM p_position
+       OR v_letter.recovery_status IN ({{RecoveryStatus.RECOVERED}}, {{RecoveryStatus.REDELIVERED}}) THEN
+        RETURN;
+    END IF;
+    SELECT * INTO v_token FROM deadletters_get_token(v_id, p_cycle);
+    UPDATE deadletters_recovery_tokens SET sent_at = p_now WHERE id = v_token.id AND sent_at IS NULL;
+
+    IF v_letter.edited_version IS DISTINCT FROM v_token.edited_version OR deadletters_failed_after(v_token, true) THEN
+        UPDATE wh_dead_letters
+           SET recovery_status = {{RecoveryStatus.HELD}}, next_recovery_at = NULL, row_version = row_version + 1
+         WHERE dead_letter_id = v_id AND recovery_status = {{RecoveryStatus.PENDING}};
+        RETURN;
+    END IF;
+    IF v_letter.recovery_status = {{RecoveryStatus.RECOVERING}} THEN
+        -- An imported letter has been sent again, as another message. If that has left, its own outcome decides.
+        PERFORM deadletters_withdraw_unsent(ARRAY[v_id], p_now);
+        IF v_letter.redelivered_at IS NOT NULL OR EXISTS (SELECT FROM deadletters_queued_message(v_id)) THEN
+            RETURN;
+        END IF;
+    END IF;
+    UPDATE wh_dead_letters
+       SET recovery_status = {{RecoveryStatus.REDELIVERED}}, redelivered_at = p_now, next_recovery_at = NULL,
+           row_version = row_version + 1
+     WHERE dead_letter_id = v_id;
+    PERFORM deadletters_unblock_stream(v_letter);
+END $$;

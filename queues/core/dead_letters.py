@@ -48,6 +48,15 @@ class FailedMessage:
     blocks_stream: bool = False
 
 
+class MessageIdentity(NamedTuple):
+    """Identifies a queued message. A recovery keeps its `position`, and a new message with the same ID does not."""
+
+    message_id: UUID
+    position: int
+    cycle: int
+    dead_letter_id: UUID | None
+
+
 class LoadedRecovery(NamedTuple):
     """The token of a recovered outbox message, and any data that the store has loaded for its own transport."""
 
@@ -108,6 +117,9 @@ class DeadLetterStore(Protocol):
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
         """Update dead letters with the results of their recovery attempts."""
+
+    def settle_late_publish(self, message: MessageIdentity) -> None:
+        """Close the letter, if any, of an outbox message that was dead-lettered while it was being published."""
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int

@@ -76,6 +76,13 @@ class LeaseLost(QueuesError):
     """The lease was lost: another drainer or an operator has taken over the message."""
 
 
+class AttemptInterrupted(QueuesError):
+    """An attempt has no result, for a reason that may have nothing to do with its message."""
+
+    def __init__(self) -> None:
+        super().__init__("The attempt was interrupted by the loss of the database or the worker.")
+
+
 class TimeLimitExceeded(QueuesError):
     """A handler did not finish within its time limit."""
 

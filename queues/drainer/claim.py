@@ -27,6 +27,7 @@ class Claim:
     """The messages that were claimed under one lease.
 
     Attributes:
+        claimed_at: The `time.monotonic()` value at the time of the claim.
         start_by: The `time.monotonic()` value after which messages that have not started are released.
         renew_at: The `time.monotonic()` value at which the lease is next renewed.
         jobs: The jobs whose messages have not all been recorded or released yet.
@@ -35,6 +36,7 @@ class Claim:
     lane: Lane
     lease: Lease
     journal: ClaimJournal
+    claimed_at: float
     start_by: float
     renew_at: float
     jobs: set["Job"] = field(default_factory=set)
@@ -46,15 +48,16 @@ class Job:
 
     Attributes:
         run_alone: Nothing else may run in the process meanwhile, because the message may have caused a crash.
-        recorded: Results that the worker has saved.
-        unacknowledged: The success of a non-atomic handler, which the drain loop saves together with others.
+        recorded: Results that have been saved.
+        unsaved: Results that the worker leaves to the drain loop: the success of a non-atomic handler, which is saved
+            together with others, and anything that the worker could not save.
     """
 
     claim: Claim
     deliveries: list[Delivery]
     run_alone: bool = False
     recorded: list[Result] = field(default_factory=list)
-    unacknowledged: Result | None = None
+    unsaved: list[Result] = field(default_factory=list)
 
 
 def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, journal_directory: Path) -> list[Job]:
@@ -98,7 +101,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     record.write_log([delivery.worker_lost() for delivery in interrupted])
 
     now = time.monotonic()
-    claim = Claim(lane, lease, journal, now + conf().release_unstarted_seconds, now + conf().renewal_seconds)
+    claim = Claim(lane, lease, journal, now, now + conf().release_unstarted_seconds, now + conf().renewal_seconds)
     jobs = _divide(claim, deliveries)
     claim.jobs.update(jobs)
     return jobs

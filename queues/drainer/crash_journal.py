@@ -20,6 +20,7 @@ from enum import IntEnum
 from pathlib import Path
 from uuid import UUID, uuid4
 
+from queues.core.dead_letters import MessageIdentity
 from queues.core.sources import Queue
 from queues.store.claims import ClaimedMessage, Lease
 
@@ -30,6 +31,11 @@ class State(IntEnum):
     IDLE = ord(".")
     """Not started, or already recorded in the database."""
     RUNNING = ord("R")
+    """The message's own code is running, so the message may be the cause of a crash."""
+    UNRECORDED = ord("N")
+    """The attempt has ended, or is only about to start. A crash now interrupts the drainer's code."""
+    UNCONFIRMED = ord("?")
+    """A publish has ended without a confirmation, which has yet to be recorded. It may have been delivered."""
     SUCCEEDED = ord("S")
     """A non-atomic handler has returned, and the message has yet to be acknowledged."""
     UNCOMMITTED = ord("U")
@@ -46,7 +52,10 @@ class ClaimJournal:
 
     def add_messages(self, rows: Sequence[ClaimedMessage]) -> None:
         """Write the claimed messages, all in the IDLE state."""
-        claimed = [[row.message_id.hex, row.stream_id.hex if row.stream_id else None, row.attempts] for row in rows]
+        claimed = [
+            [row.message_id.hex, _hex(row.stream_id), row.attempts, row.position, row.cycle, _hex(row.dead_letter_id)]
+            for row in rows
+        ]
         with self.path.open("a+b") as file:
             file.write(json.dumps(claimed).encode() + b"\n" + bytes([State.IDLE]) * len(rows))
             file.flush()
@@ -57,9 +66,16 @@ class ClaimJournal:
         """Set the state of the message at `index` in the claim. Safe to call from any thread."""
         self._contents[self._states_offset + index] = state
 
+    def get_state(self, index: int) -> State:
+        return State(self._contents[self._states_offset + index])
+
     def delete(self) -> None:
         """Delete the file once every message has been recorded or released."""
         self.path.unlink(missing_ok=True)
+
+
+def _hex(value: UUID | None) -> str | None:
+    return value.hex if value else None
 
 
 @contextmanager
@@ -107,6 +123,8 @@ class JournalEntry:
     stream_ids: set[UUID]
     attempts: dict[UUID, int]
     """The attempts of each message at the time of the claim."""
+    identities: list[MessageIdentity]
+    """Empty if an older version wrote the journal."""
 
 
 def read_entries(directory: Path) -> list[JournalEntry]:
@@ -123,8 +141,11 @@ def read_entries(directory: Path) -> list[JournalEntry]:
                 states={
                     UUID(message_id): State(state) for (message_id, *_), state in zip(claimed, states, strict=False)
                 },
-                stream_ids={UUID(stream_id) for _, stream_id, _ in claimed if stream_id},
-                attempts={UUID(message_id): attempts for message_id, _, attempts in claimed},
+                stream_ids={UUID(stream_id) for _, stream_id, *_ in claimed if stream_id},
+                attempts={UUID(message_id): attempts for message_id, _, attempts, *_ in claimed},
+                identities=[
+                    MessageIdentity(UUID(row[0]), row[3], row[4], row[5] and UUID(row[5])) for row in claimed if row[3:]
+                ],
             )
         )
     return entries

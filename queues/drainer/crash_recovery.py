@@ -6,19 +6,22 @@ If the journal is lost with the host, the next claim after the lease expires tre
 import shutil
 import time
 from collections import Counter
+from collections.abc import Collection
 from datetime import timedelta
 from pathlib import Path
 
 import structlog
 
 from queues.conf import conf
-from queues.core.exceptions import TimeLimitExceeded
+from queues.core.exceptions import PublishUnconfirmed, TimeLimitExceeded
 from queues.core.outcomes import OutcomeKind, RetryLimits
+from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import State, iter_abandoned, read_entries
 from queues.drainer.delivery import Delivery, Result
 from queues.store import workers
 from queues.store.bodies import load_bodies
+from queues.store.claims import Lease
 
 log = structlog.get_logger(__name__)
 
@@ -54,7 +57,8 @@ def recover_journal(directory: Path) -> None:
             lease.release_all()
             continue
         started = [message_id for message_id, state in entry.states.items() if state is not State.IDLE]
-        for row in lease.get_messages(started):
+        held = lease.get_messages(started)
+        for row in held:
             handler = dispatch.get_handler(lease.queue, row.lane)
             limits = conf().get_retry_limits(lease.queue.source, handler, row.max_attempts, row.max_delays)
             if handler is None:
@@ -64,7 +68,20 @@ def recover_journal(directory: Path) -> None:
             # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
             if row.attempts - row.was_started == entry.attempts[row.message_id]:
                 record.save([_get_result(delivery, entry.states[row.message_id], state_counts)])
+        if lease.queue.source == OUTBOX:
+            lost = set(started) - {row.message_id for row in held}
+            for message in entry.identities:
+                if message.message_id in lost and entry.states[message.message_id] is State.SUCCEEDED:
+                    record.save_late_publish(message)
         lease.release(list(entry.states), entry.stream_ids)
+
+
+def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
+    """Release the claims that a running drain has made, but never received because it lost its connection."""
+    for entry in read_entries(directory):
+        if entry.lease not in known:
+            entry.lease.release_all()
+            (directory / str(entry.lease.token)).unlink()
 
 
 def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
@@ -80,10 +97,11 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
         time_limit = dispatch.get_time_limit(delivery.handler)
         delivery.started_at = time.time() - time_limit
         return delivery.failed(TimeLimitExceeded(time_limit))
-    if state is State.UNCOMMITTED or state_counts[State.TIMED_OUT]:
-        # Another message ended the process.
-        return Result(delivery, OutcomeKind.RELEASED, attempt)
-    if state_counts[State.RUNNING] > 1:
+    if state is State.UNCONFIRMED:
+        return delivery.failed(PublishUnconfirmed("The destination did not confirm the message."))
+    if state is not State.RUNNING or state_counts[State.TIMED_OUT]:
+        return delivery.interrupted()
+    if state_counts[State.RUNNING] + state_counts[State.UNRECORDED] > 1:
         # Any of them could have caused the crash. The attempt only counts if the message crashes again, alone.
         return Result(delivery, OutcomeKind.WORKER_LOST, attempt, delay=timedelta(0), suspect=True)
 

@@ -1,5 +1,6 @@
 """Database connections of handlers: a bounded pool, and a clean session for every message."""
 
+import time
 from contextlib import suppress
 from typing import Any
 
@@ -7,6 +8,9 @@ import psycopg
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, Error, connections, reset_queries
 
+from deadletters.common.failures.chain import walk
+from deadletters.common.failures.codes import get_sqlstate
+from deadletters.common.introspect import safe_isinstance
 from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
@@ -27,6 +31,23 @@ def build_reset_sql() -> str:
     with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
         cursor.execute(_BUILD_RESET_SQL)
         return str(cursor.fetchone()[0])
+
+
+def is_connection_error(error: BaseException) -> bool:
+    """Return True if the error or one of its causes says that a database is unreachable or has become read-only."""
+    for exception in walk(error):
+        if safe_isinstance(exception, psycopg.Error):
+            is_operational = safe_isinstance(exception, psycopg.OperationalError)
+            if (get_sqlstate(exception) or ("08" if is_operational else "")).startswith(("08", "57P", "25006")):
+                return True
+    return False
+
+
+def get_server_start() -> float:
+    """Return when PostgreSQL started, in seconds since the epoch on this host's clock."""
+    with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
+        cursor.execute("SELECT extract(epoch FROM clock_timestamp() - pg_postmaster_start_time())")
+        return time.time() - float(cursor.fetchone()[0])
 
 
 def create_connection(*, pooled: bool) -> Any:
@@ -69,6 +90,11 @@ class Session:
         self.other_connections = [other for other in connections.all() if other is not self.connection]
         self.is_nested = self.connection.in_atomic_block
         """True if the drain runs inside its caller's transaction, as it does in a TestCase."""
+
+    @property
+    def is_broken(self) -> bool:
+        """True if a query has found the connection lost, even if a handler has caught that error."""
+        return self.connection.connection is not None and bool(self.connection.connection.broken)
 
     def mark_transaction(self) -> None:
         """Mark the current transaction, so that `check_transaction` and `has_handler_committed` notice if it ends."""

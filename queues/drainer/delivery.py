@@ -1,15 +1,18 @@
 """A claimed message on its way through the drainer, and the result of delivering it."""
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from fnmatch import fnmatchcase
 
 from deadletters.common.failures.failure import Failure, attribution
-from queues.conf import classifiers, conf
-from queues.core.exceptions import NotReady, PublishUnconfirmed, TimeLimitExceeded
+from queues.conf import conf
+from queues.core.classifiers import DEFAULT_CLASSIFIERS
+from queues.core.exceptions import AttemptInterrupted, NotReady, PublishUnconfirmed, TimeLimitExceeded
 from queues.core.outcomes import (
     Cause,
+    Classifier,
     FailureReason,
     OutcomeKind,
     RetryLimits,
@@ -24,6 +27,8 @@ from queues.store.bodies import Body
 from queues.store.claims import ClaimedMessage, Lease
 
 WORKER_LOST_MESSAGE = "The worker process exited while it was handling this message."
+MAX_REFUNDS = 3
+"""Interrupted attempts that are refunded before the message is suspected of causing the interruptions."""
 
 
 @dataclass(slots=True, eq=False)
@@ -76,14 +81,17 @@ class Delivery:
             return Result(self, kind, self.row.attempts)
         return Result(self, kind, self.row.attempts + 1, round((time.time() - self.started_at) * 1000))
 
-    def failed(self, error: BaseException) -> "Result":
-        """Return the result of an attempt that raised `error`: a retry, a delay or a dead letter."""
+    def failed(self, error: BaseException, classifiers: Sequence[Classifier] = DEFAULT_CLASSIFIERS) -> "Result":
+        """Return the result of an attempt that raised `error`: a retry, a delay or a dead letter.
+
+        The project's classifiers and exceptions are user code, so pass them only while `deadline` is set.
+        """
         is_publish = self.lease.queue.source == OUTBOX
         if is_publish and isinstance(error, NotReady):
             return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
         attempts = self.row.attempts + 1
         decision = decide(
-            classify_error(error, classifiers()),
+            classify_error(error, classifiers),
             attempts=attempts,
             delays=self.row.delays,
             releases=self.releases,
@@ -103,6 +111,35 @@ class Delivery:
         result = self.result(OutcomeKind.RELEASED)
         result.delay = delay
         return result
+
+    def interrupted(self, failure: "Result | None" = None) -> "Result":
+        """Return the result of an attempt that an outage, a kill or another message has cut short.
+
+        The attempt is refunded. A message can cause an outage too, so after MAX_REFUNDS it runs alone, and from then on
+        its attempts count.
+
+        Args:
+            failure: The result to record if the attempt counts.
+        """
+        failure = failure or self.failed(AttemptInterrupted())
+        if self.releases < MAX_REFUNDS:
+            kind, suspect = OutcomeKind.RELEASED, False
+        elif not self.row.may_have_crashed:
+            kind, suspect = OutcomeKind.FAILURE, True
+        else:
+            if failure.cause is None:
+                failure.reason = FailureReason.LEASE_EXPIRED  # The next attempt runs alone too.
+            return failure
+        return Result(
+            self,
+            kind,
+            failure.attempts,
+            failure.duration_ms,
+            reason=FailureReason.LEASE_EXPIRED if self.row.lost_worker else FailureReason.UNKNOWN,
+            failure=failure.failure,
+            delay=timedelta(0),
+            suspect=suspect,
+        )
 
     def worker_lost(self) -> "Result":
         """Return the result of an attempt that ended with its process. `row.attempts` must already include it."""
@@ -126,6 +163,8 @@ class Result:
         skip_reason: Set if a projection skipped the event instead of applying it.
         suspect: The message was one of several that were running when a process crashed.
         timeout: The error message, if the attempt exceeded its time limit.
+        may_be_outage: The attempt lost a database connection or timed out. Only the drain loop can tell whether that
+            was an outage or the message's own doing.
     """
 
     delivery: Delivery
@@ -140,6 +179,7 @@ class Result:
     skip_reason: str | None = None
     suspect: bool = False
     timeout: str | None = None
+    may_be_outage: bool = False
 
     @property
     def lets_stream_continue(self) -> bool:

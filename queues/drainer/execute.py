@@ -10,14 +10,14 @@ from uuid import UUID
 import structlog
 from django.db import transaction
 
-from queues.conf import conf
+from queues.conf import classifiers, conf
 from queues.core import calling
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import dispatch, record
 from queues.drainer.claim import Job
 from queues.drainer.crash_journal import State
-from queues.drainer.database import Session
+from queues.drainer.database import Session, is_connection_error
 from queues.drainer.delivery import Delivery, Result
 
 log = structlog.get_logger(__name__)
@@ -26,8 +26,8 @@ log = structlog.get_logger(__name__)
 class JobRunner:
     """Executes the messages of one job in order. The drain loop releases those that are not started.
 
-    Errors of handlers become results. A database error that prevents recording a result is raised, and crash recovery
-    then records the message from its journal state.
+    Errors of handlers become results. A database error that prevents recording a result is raised. The drain loop then
+    saves the result, or if the database stays unavailable, crash recovery goes by the message's journal state.
     """
 
     def __init__(self, job: Job, session: Session, should_stop: Callable[[], bool]) -> None:
@@ -45,7 +45,7 @@ class JobRunner:
             try:
                 # The journal would be lost with the host. A start in the database counts the attempt even then.
                 if delivery.row.may_have_crashed and not delivery.is_exhausted:
-                    self.journal.set_state(delivery.index, State.RUNNING)
+                    self.journal.set_state(delivery.index, State.UNRECORDED)
                     delivery.lease.record_start(delivery.row.message_id)
                 if self.job.claim.lane.is_atomic:
                     self.run_atomic(delivery)
@@ -55,6 +55,11 @@ class JobRunner:
                 log.warning("lease_lost", message_id=str(delivery.row.message_id))
                 self.journal.set_state(delivery.index, State.IDLE)
                 return
+            except BaseException:
+                known = {result.delivery for result in self.job.recorded + self.job.unsaved}
+                started = [each for each in self.job.deliveries if self.journal.get_state(each.index) is not State.IDLE]
+                self.job.unsaved += [each.interrupted() for each in started if each not in known]
+                raise
             finally:
                 self.session.clean_up()
 
@@ -74,13 +79,15 @@ class JobRunner:
             result = self.call_handler(delivery)
             self.session.check_no_transaction()
         except BaseException as error:  # SystemExit from a handler is a failure like any other.
-            result = delivery.failed(error)
+            result = self.fail(delivery, error)
+        finally:
+            delivery.deadline = None
         if result.kind is OutcomeKind.SUCCESS:
             self.journal.set_state(delivery.index, State.SUCCEEDED)
             # Within a stream, a message is acknowledged before the next one starts. Otherwise a crash could repeat
             # an earlier message after a later one. A recorded start must also be cleared before another message runs.
             if not self.pending and not self.job.run_alone:
-                self.job.unacknowledged = result
+                self.job.unsaved.append(result)
                 return
         self.save([result])
 
@@ -133,7 +140,7 @@ class JobRunner:
                 log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error)[:200])
                 successes, failures = [], [result.delivery.released() for result in successes + failures]
             elif successes:
-                successes, failures = [], [first.failed(error)]
+                successes, failures = [], [self.fail(first, error)]
         finally:
             first.deadline = None
         self.finish(successes)
@@ -149,15 +156,35 @@ class JobRunner:
                 if result.kind is OutcomeKind.SUCCESS:
                     self.session.check_transaction(is_shared=is_shared)
         except BaseException as error:  # SystemExit from a handler is a failure like any other.
-            return delivery.failed(error)
+            result = self.fail(delivery, error)
+        finally:
+            delivery.deadline = None
+        return result
+
+    def fail(self, delivery: Delivery, error: BaseException) -> Result:
+        """Return the result of a failed attempt. The caller clears the deadline once it has let go of the error.
+
+        Describing an error runs user code, such as `__str__`, properties and classifiers, so the time limit applies.
+        """
+        self.journal.set_state(delivery.index, State.RUNNING)
+        delivery.deadline = max(delivery.deadline or time.monotonic() + self.time_limit, time.monotonic())
+        result = delivery.failed(error, classifiers())
+        if result.kind in (OutcomeKind.FAILURE, OutcomeKind.TERMINAL):
+            result.may_be_outage = bool(result.timeout) or self.session.is_broken or is_connection_error(error)
+        is_unconfirmed = result.kind is OutcomeKind.UNCONFIRMED
+        self.journal.set_state(delivery.index, State.UNCONFIRMED if is_unconfirmed else State.UNRECORDED)
         return result
 
     def call_handler(self, delivery: Delivery) -> Result:
-        """Call the handler within its time limit, unless the outcome is certain without it. Raises what it raises."""
+        """Call the handler, unless the outcome is certain without it. Raises what it raises.
+
+        This starts the time limit. The caller clears the deadline when no more user code can run.
+        """
         self.journal.set_state(delivery.index, State.RUNNING)
         call = dispatch.prepare(delivery)
         delivery.body = None  # The claim may stay in memory for much longer than this message runs.
         if isinstance(call, Result):
+            self.journal.set_state(delivery.index, State.UNRECORDED)
             return call
 
         delivery.started_at = time.time()
@@ -171,20 +198,24 @@ class JobRunner:
             if time.monotonic() >= deadline:
                 raise TimeLimitExceeded(self.time_limit) from error
             raise
-        finally:
-            delivery.deadline = None
         if time.monotonic() >= deadline:
             raise TimeLimitExceeded(self.time_limit)
 
         result = delivery.result(OutcomeKind.SUCCESS)
         if isinstance(returned, Skipped):
             result.skip_reason = returned.reason
+        self.journal.set_state(delivery.index, State.UNRECORDED)
         return result
 
     def save(self, results: list[Result]) -> None:
         """Record results in a new transaction, on a connection that no handler has changed."""
         self.session.clean_up()
+        self.job.unsaved = results
+        if any(result.may_be_outage for result in results):
+            self.pending.clear()
+            return
         self.finish(record.save(results))
+        self.job.unsaved = []
 
     def finish(self, results: list[Result]) -> None:
         """Update the journal and the job after results have been committed."""

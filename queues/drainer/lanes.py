@@ -28,6 +28,7 @@ class Lane:
         ready: Claimed jobs that no worker thread has taken yet.
         workers: The threads that are executing jobs of this lane.
         seconds_per_message: A moving average of recent deliveries, or None before the first.
+        longest_seconds: The longest time for which one of the lane's claims has occupied the process.
         last_claimed: The next claim starts after this row, which skips the index entries of deleted rows.
     """
 
@@ -38,6 +39,7 @@ class Lane:
     ready: deque["Job"] = field(default_factory=deque)
     workers: set[Future[object]] = field(default_factory=set)
     seconds_per_message: float | None = None
+    longest_seconds: float = 0
     last_claimed: ClaimedMessage | None = None
 
     @property
@@ -58,10 +60,6 @@ class Lane:
     def prefetch_per_worker(self) -> int:
         """The number of messages that one worker is expected to finish within PREFETCH_SECONDS."""
         return int(PREFETCH_SECONDS / self.seconds_per_message) if self.seconds_per_message else 0
-
-    @property
-    def is_slow(self) -> bool:
-        return self.seconds_per_message is not None and self.seconds_per_message > PREFETCH_SECONDS
 
     def observe(self, seconds_per_message: float) -> None:
         """Update the moving average with the duration of a finished job."""

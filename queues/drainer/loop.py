@@ -20,9 +20,10 @@ from queues.core.outcomes import OutcomeKind
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
 from queues.drainer import dispatch, record, watchdog
 from queues.drainer.claim import Claim, Job, claim_jobs
-from queues.drainer.crash_journal import open_journal
-from queues.drainer.crash_recovery import recover_crashed_drains
-from queues.drainer.database import Session, build_reset_sql
+from queues.drainer.crash_journal import State, open_journal
+from queues.drainer.crash_recovery import recover_crashed_drains, release_unknown_claims
+from queues.drainer.database import Session, build_reset_sql, get_server_start
+from queues.drainer.delivery import Result
 from queues.drainer.execute import JobRunner
 from queues.drainer.lanes import Lane
 from queues.drainer.threads import Threads, get_threads
@@ -38,6 +39,10 @@ POLL_SECONDS = 0.1
 MAX_PARALLEL_DESTINATIONS = 16
 POOL_CLOSE_DELAY_SECONDS = 5
 """How long workers wait for an unreachable database before their drain gives up."""
+RESUME_SECONDS = 2
+"""After an error, a drain whose handlers are still running claims again once this time has passed without another."""
+OCCUPIED_SECONDS = 1
+"""A lane whose claims last longer is worth serving quicker lanes beside, even though the drain is about to end."""
 
 
 @dataclass
@@ -145,7 +150,10 @@ class Drain:
         self.lanes: dict[tuple[Queue, str], Lane] = {}
         self.claims: set[Claim] = set()
         self.finished: deque[Job] = deque()
+        self.uncollected: dict[Claim, list[Job]] = defaultdict(list)
         self.report = Report()
+        self.outage_at = -math.inf
+        """When the drain loop last found the database unavailable, in seconds since the epoch."""
 
     def poll(self, queue: Queue, *, full: bool) -> bool:
         """Find the lanes of a queue that have due messages. Return True if the queue needs another poll.
@@ -178,19 +186,24 @@ class Drain:
         return []
 
     def collect(self) -> None:
-        """Acknowledge the successes of finished jobs, and release their streams and unstarted messages."""
-        jobs_by_claim = defaultdict(list)
+        """Save the remaining results of finished jobs, and release their streams and unstarted messages.
+
+        After a database error, the next call continues with the same jobs.
+        """
         for _ in range(len(self.finished)):
             job = self.finished.popleft()
-            jobs_by_claim[job.claim].append(job)
+            self.uncollected[job.claim].append(job)
         circuits.write()
 
-        for claim, jobs in jobs_by_claim.items():
-            results = record.save([job.unacknowledged for job in jobs if job.unacknowledged])
-            results += [result for job in jobs for result in job.recorded]
-            self.report.by_source[claim.lease.queue.source].update(result.kind for result in results)
-            self.report.timeouts += [result.timeout for result in results if result.timeout]
+        for claim, jobs in list(self.uncollected.items()):
+            saved = record.save([self.excuse_outage(result) for job in jobs for result in job.unsaved])
+            for result in saved:
+                claim.journal.set_state(result.delivery.index, State.IDLE)
+            jobs[0].recorded += saved
+            for job in jobs:
+                job.unsaved = []
 
+            results = [result for job in jobs for result in job.recorded]
             deliveries = {delivery for job in jobs for delivery in job.deliveries}
             unstarted = deliveries - {result.delivery for result in results}
             stream_ids = {delivery.row.stream_id for delivery in deliveries if delivery.row.stream_id}
@@ -200,10 +213,22 @@ class Drain:
             if stream_ids and claims.ClaimKind.STREAMS not in claim.lane.due:
                 claim.lane.due.append(claims.ClaimKind.STREAMS)
 
+            self.report.by_source[claim.lease.queue.source].update(result.kind for result in results)
+            self.report.timeouts += [result.timeout for result in results if result.timeout]
+            del self.uncollected[claim]
             claim.jobs.difference_update(jobs)
             if not claim.jobs:
                 claim.journal.delete()
                 self.claims.remove(claim)
+
+    def excuse_outage(self, result: Result) -> Result:
+        """Refund an attempt that an outage can explain, if the drain loop has seen one since the attempt started.
+
+        Behind a pooler, the drain loop's connection can survive a restart, so the server's start counts too.
+        """
+        if result.may_be_outage and max(get_server_start(), self.outage_at) >= (result.delivery.started_at or 0):
+            return result.delivery.interrupted(result)
+        return result
 
 
 class Timer:
@@ -243,15 +268,15 @@ class ThreadedDrain(Drain):
         self.while_busy = while_busy
         self.busy_call: Future[object] | None = None
         self.ends_at = math.inf if seconds is None else time.monotonic() + seconds
-        self.claims_at_end: set[Claim] | None = None
-        """The claims that were unfinished at `ends_at`, or None before that time."""
         self.worker_exited = threading.Event()
         self.isolated_jobs: list[Job] = []
         """Jobs that must run alone, and are waiting for the other workers to finish."""
         self.isolated_worker: Future[object] | None = None
         self.error: BaseException | None = None
         self.failed_at = math.inf
-        self.exit_at: float | None = None
+        self.resume_at = math.inf
+        self.overdue_counts: Counter[Lane] = Counter()
+        self.exit_at = math.inf
         """While a handler is overdue, the time at which the process exits even if others are still running."""
         self.poll_timer = Timer(POLL_SECONDS)
         self.full_poll_timer = Timer(1)
@@ -265,7 +290,7 @@ class ThreadedDrain(Drain):
         return sum(len(lane.workers) for lane in self.lanes.values())
 
     def is_stopping(self) -> bool:
-        return self.error is not None or self.exit_at is not None or self.should_stop()
+        return self.error is not None or self.should_stop()
 
     def run(self) -> Report:
         # A wake-up is usually for the first queue. Start on it before spending time on the others.
@@ -289,6 +314,7 @@ class ThreadedDrain(Drain):
                     is_full_poll = is_exhausted or self.full_poll_timer.is_due()
                     queues_to_poll = self.queues if is_full_poll or self.poll_timer.is_due() else []
                 queues_to_poll = [queue for queue in queues_to_poll if self.poll(queue, full=is_full_poll)]
+                self.resume()
                 self.schedule()
                 if is_idle and is_full_poll and not queues_to_poll and not self.claims:
                     break
@@ -311,9 +337,11 @@ class ThreadedDrain(Drain):
         return self.report
 
     def fail(self, error: BaseException) -> None:
-        """Stop claiming. The loop keeps renewing leases until the running handlers finish, then raises the error."""
+        """Stop claiming. Unless it can resume, the loop raises the error when the running handlers have finished."""
         if self.error is None:
             self.error, self.failed_at = error, time.monotonic()
+        if isinstance(error, Error):
+            self.outage_at = time.time()
         connection.close()
         self.threads.discard_broken_connections()
         try:
@@ -323,16 +351,25 @@ class ThreadedDrain(Drain):
             # that is backing off after a failed health check would then wait on the closed pool until its timeout.
             if time.monotonic() >= self.failed_at + POOL_CLOSE_DELAY_SECONDS:
                 self.threads.disconnect()
+        self.resume_at = time.monotonic() + RESUME_SECONDS
+
+    def resume(self) -> None:
+        """Claim again if the errors have stopped, so that other messages need not wait for a slow handler to finish."""
+        if self.error and time.monotonic() >= self.resume_at:
+            release_unknown_claims(self.journal_directory, {claim.lease for claim in self.claims})
+            log.warning("drain_resumed", error=str(self.error)[:200])
+            self.error = None
 
     def schedule(self) -> None:
         """Claim messages for every lane that can start them soon, and start workers for them."""
         if self.isolated_worker and not self.isolated_worker.done():
             return
-        if time.monotonic() >= self.ends_at and self.claims_at_end is None:
-            self.claims_at_end = set(self.claims)
+        for claim in self.claims:
+            if claim.lane.workers:
+                claim.lane.longest_seconds = max(claim.lane.longest_seconds, time.monotonic() - claim.claimed_at)
 
         for key, lane in list(self.lanes.items()):
-            if self.isolated_jobs or self.is_stopping():
+            if self.is_stopping():
                 break
             if not lane.due and not lane.ready:
                 continue
@@ -352,10 +389,18 @@ class ThreadedDrain(Drain):
             self.isolated_worker = self.start_worker(lane, partial(self.work_alone, lane, jobs))
 
     def may_claim(self, lane: Lane) -> bool:
-        if self.claims_at_end is None:
+        """Return True unless the process must become idle, and the lane is what keeps it from that.
+
+        It must become idle when its time is up, before a job runs alone, and when a handler is overdue. As long as a
+        slower lane occupies it anyway, a lane is still served. The slowest never is, so they end one after the other.
+        """
+        if time.monotonic() < self.ends_at and not self.isolated_jobs and not self.overdue_counts:
             return True
-        # The time is up. As long as a slow handler keeps the process occupied anyway, quick lanes are still served.
-        return not lane.is_slow and not self.claims.isdisjoint(self.claims_at_end)
+        if lane in self.overdue_counts or any(job.claim.lane is lane for job in self.isolated_jobs):
+            return False
+        busy = [other for other in self.lanes.values() if len(other.workers) > self.overdue_counts[other]]
+        slowest = max((other.longest_seconds for other in busy), default=0)
+        return max(lane.longest_seconds, OCCUPIED_SECONDS) < min(slowest, self.exit_at - time.monotonic())
 
     def count_idle_workers(self, lane: Lane) -> int:
         """Return how many more workers the lane's concurrency and the process's limits allow."""
@@ -391,17 +436,21 @@ class ThreadedDrain(Drain):
                 except IndexError:
                     return
                 started = time.monotonic()
-                JobRunner(job, session, self.is_stopping).run()
-                if delivered := len(job.recorded) + (job.unacknowledged is not None):
-                    lane.observe((time.monotonic() - started) / delivered)
-                self.finished.append(job)
+                try:
+                    JobRunner(job, session, self.is_stopping).run()
+                    if delivered := len(job.recorded) + len(job.unsaved):
+                        lane.observe((time.monotonic() - started) / delivered)
+                finally:
+                    self.finished.append(job)
         finally:
             session.connection.close()
 
     def work_alone(self, lane: Lane, jobs: deque[Job]) -> None:
         """Execute jobs for one turn, and release the rest so that other lanes and drainers are not held up."""
-        self.work(lane, jobs)
-        self.finished.extend(jobs)
+        try:
+            self.work(lane, jobs)
+        finally:
+            self.finished.extend(jobs)
 
     def reap_workers(self) -> None:
         for lane in self.lanes.values():
@@ -428,17 +477,20 @@ class ThreadedDrain(Drain):
                 claim.renew_at = time.monotonic() + conf().renewal_seconds
 
     def enforce_time_limits(self) -> None:
-        """While a handler is overdue, stop claiming. Exit when the others have finished or their grace period ends."""
+        """While a handler is overdue, wind down. Exit when the others have finished or their grace period ends."""
         if not self.watchdog_timer.is_due():
             return
         watchdog.arm_backstop(self.claims)
         overdue = watchdog.find_overdue(self.claims)
+        self.overdue_counts = Counter(claim.lane for claim, _ in overdue)
         if not overdue:
-            self.exit_at = None
+            self.exit_at = math.inf
             return
-        self.exit_at = self.exit_at or time.monotonic() + conf().shutdown_grace_seconds
+        self.exit_at = min(self.exit_at, time.monotonic() + conf().shutdown_grace_seconds)
         if self.worker_count <= len(overdue) or time.monotonic() >= self.exit_at:
-            watchdog.exit_process(overdue, self.journal_directory, running_alone=self.worker_count == 1)
+            watchdog.exit_process(
+                overdue, self.journal_directory, running_alone=self.worker_count == 1, outage_at=self.outage_at
+            )
 
     def run_periodic_work(self) -> None:
         """Wake other drainers if there is a backlog, do maintenance, send the heartbeat and call `while_busy`."""

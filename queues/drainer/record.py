@@ -7,7 +7,6 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import psycopg
 import structlog
 from django.db import Error, connection, transaction
 
@@ -15,10 +14,13 @@ from deadletters.common.failures.failure import Failure
 from queues import heartbeat, hooks
 from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
-from queues.core.dead_letters import DeadLetterStore, FailedMessage, RecoveryAttempt
+from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import Cause, OutcomeKind, attempts_used
+from queues.core.sources import OUTBOX
+from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
+from queues.store import claims
 
 log = structlog.get_logger(__name__)
 
@@ -80,7 +82,7 @@ def save(results: list[Result]) -> list[Result]:
         with transaction.atomic():
             write(results)
     except Exception as error:
-        if connection.connection is None or _is_connection_error(error):
+        if connection.connection is None or is_connection_error(error):
             raise
         if len(results) > 1:
             return [saved for result in results for saved in save([result])]
@@ -88,6 +90,11 @@ def save(results: list[Result]) -> list[Result]:
         message_id = str(result.delivery.row.message_id)
         if isinstance(error, LeaseLost):
             log.warning("lease_lost", message_id=message_id, outcome=str(result.kind))
+            delivery, row = result.delivery, result.delivery.row
+            is_published = result.kind is OutcomeKind.SUCCESS and delivery.lease.queue.source == OUTBOX
+            if is_published and not (delivery.handler and delivery.handler.atomic):
+                save_late_publish(MessageIdentity(row.message_id, row.position, row.cycle, row.dead_letter_id))
+                error = LeaseLost("The destination accepted the message.")
             failure = result.failure or Failure(message=str(error))
             late = replace(result, kind=OutcomeKind.LATE, cause=None, failure=failure)
             write_log([late])
@@ -102,10 +109,29 @@ def save(results: list[Result]) -> list[Result]:
     return results
 
 
-def _is_connection_error(error: Exception) -> bool:
-    """Return True if the connection was lost, so that the error says nothing about the result."""
-    cause = error.__cause__
-    return isinstance(cause, psycopg.OperationalError) and (cause.sqlstate or "08").startswith(("08", "57P"))
+@transaction.atomic
+def save_late_publish(message: MessageIdentity) -> None:
+    """Record a publish that succeeded after its lease was lost. It cannot be undone, so it must not be repeated.
+
+    The message is deleted, whoever has claimed it since. If it has been dead-lettered, its letter is closed.
+    """
+    store = dead_letter_store()
+    queued = claims.find_outgoing(message)
+    if store and queued and queued.dead_letter_id:
+        store.lock([queued.dead_letter_id])
+    is_deleted = queued is not None and claims.delete_outgoing(queued.message_id)
+    if store and queued and is_deleted:
+        if queued.dead_letter_id:
+            attempt = RecoveryAttempt(
+                dead_letter_id=queued.dead_letter_id,
+                source=OUTBOX,
+                cycle=queued.cycle,
+                outcome=OutcomeKind.SUCCESS,
+                due_in=None,
+            )
+            store.settle([attempt])
+    elif store:
+        store.settle_late_publish(message)
 
 
 def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
@@ -135,7 +161,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
                 dead_letter_id = store.move([message]).get(message.source_id)
             break
         except Error as error:
-            if not fallbacks or _is_connection_error(error):
+            if not fallbacks or is_connection_error(error):
                 raise
             log.warning("dead_letter_error_shortened", source=message.source, error=str(error)[:200])
             message = replace(message, failure=fallbacks.pop(0), last_reported=None)
@@ -168,7 +194,7 @@ def _build_retry(result: Result) -> dict[str, Any]:
             cap=timedelta(seconds=conf().backoff_max_seconds),
             spread=random.random(),  # noqa: S311 - jitter, not security
         )
-    failure = None if result.kind is OutcomeKind.DELAYED else result.failure
+    failure = None if result.kind in (OutcomeKind.DELAYED, OutcomeKind.RELEASED) else result.failure
     return {
         "message_id": str(row.message_id),
         "attempts": result.attempts,

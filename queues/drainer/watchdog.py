@@ -37,15 +37,21 @@ def find_overdue(claims: Iterable[Claim]) -> list[tuple[Claim, Delivery]]:
     ]
 
 
-def exit_process(overdue: list[tuple[Claim, Delivery]], journal_directory: Path, *, running_alone: bool) -> NoReturn:
-    """Record the overdue attempts as failed, release all other messages, and exit with status EX_TEMPFAIL."""
+def exit_process(
+    overdue: list[tuple[Claim, Delivery]], journal_directory: Path, *, running_alone: bool, outage_at: float
+) -> NoReturn:
+    """Record the overdue attempts as failed, release all other messages, and exit with status EX_TEMPFAIL.
+
+    An attempt that started before `outage_at` may only have been waiting for the database, so it is refunded.
+    """
     try:
         log.error("time_limit_exceeded", message_ids=[str(delivery.row.message_id) for _, delivery in overdue])
         faulthandler.dump_traceback(STDERR)
         # A blocking call in one async handler delays all of them. That is treated as a crash: each is retried alone.
         if running_alone or not get_threads().is_event_loop_blocked():
             for claim, delivery in overdue:
-                claim.journal.set_state(delivery.index, State.TIMED_OUT)
+                met_outage = outage_at >= (delivery.started_at or 0)
+                claim.journal.set_state(delivery.index, State.UNRECORDED if met_outage else State.TIMED_OUT)
         # The next drain on this host would do the same, but a container may be restarted without its files.
         recover_journal(journal_directory)
         heartbeat.report_exit()

@@ -147,6 +147,16 @@ BEGIN
     RETURN FOUND::integer;
 END $$;
 
+-- Returns the drainers whose expired leases must be left alone. For p_lease after the server has started, these are the
+-- ones that have not been back yet. They could not renew their leases, and may know what became of their messages.
+CREATE FUNCTION queues_absent_drainers_{{work}}(p_lease interval) RETURNS uuid[] LANGUAGE plpgsql AS $$
+BEGIN
+    IF clock_timestamp() >= pg_postmaster_start_time() + p_lease THEN
+        RETURN '{}';
+    END IF;
+    RETURN ARRAY(SELECT instance_id FROM wh_service_instances WHERE last_heartbeat_at < pg_postmaster_start_time());
+END $$;
+
 -- Counts the attempts of messages whose lease expired. Their drainer is gone, and its crash journal was not read.
 --
 -- If the start was recorded, the message was running alone and its attempt is already counted. It is marked with
@@ -174,6 +184,7 @@ CREATE FUNCTION queues_claim_unordered_{{work}}(
 DECLARE
     v_now timestamptz := clock_timestamp();
     v_limit integer := queues_claim_limit_{{work}}(p_lane, p_limit, p_lease);
+    v_absent uuid[] := queues_absent_drainers_{{work}}(p_lease);
     v_messages uuid[];
     v_expired uuid[];
 BEGIN
@@ -184,7 +195,7 @@ BEGIN
              WHERE w.stream_id IS NULL AND w.processed_at IS NULL
                AND ({{lane}}, w.scheduled_for, w.position) > (p_lane, p_after_due, p_after_position)
                AND ({{lane}}, w.scheduled_for) <= (p_lane, v_now - p_overdue)
-               AND (w.lease_expiry IS NULL OR w.lease_expiry <= v_now)
+               AND (w.lease_expiry IS NULL OR w.lease_expiry <= v_now AND (w.instance_id = ANY (v_absent)) IS NOT TRUE)
                AND (w.only_generation IS NULL OR w.only_generation = p_generation)
              ORDER BY {{lane}}, w.scheduled_for, w.position
              LIMIT v_limit
@@ -217,6 +228,7 @@ CREATE FUNCTION queues_claim_streams_{{work}}(
 DECLARE
     v_now timestamptz := clock_timestamp();
     v_limit integer := queues_claim_limit_{{work}}(p_lane, p_limit, p_lease);
+    v_absent uuid[] := queues_absent_drainers_{{work}}(p_lease);
     v_examined integer := 0;
     v_candidates uuid[];
     v_streams uuid[];
@@ -227,7 +239,7 @@ BEGIN
         v_candidates := ARRAY(
             SELECT s.stream_id FROM wh_streams s
              WHERE s.queue = p_queue AND s.lane = p_lane AND s.due_at <= v_now - p_overdue AND s.version > 0
-               AND (s.lease_expiry IS NULL OR s.lease_expiry <= v_now)
+               AND (s.lease_expiry IS NULL OR s.lease_expiry <= v_now AND (s.instance_id = ANY (v_absent)) IS NOT TRUE)
              ORDER BY s.due_at
              LIMIT v_limit
                FOR UPDATE SKIP LOCKED);

@@ -16,6 +16,7 @@ from uuid import UUID
 from django.db import connection
 
 from queues.conf import conf
+from queues.core.dead_letters import MessageIdentity
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import FailureReason
 from queues.core.sources import Queue
@@ -96,6 +97,19 @@ def find_due_lanes(
         for lane, kind in _fetch(statement, queue.name, list(lanes), min_overdue):
             due.setdefault(lane, []).append(ClaimKind(kind))
     return due
+
+
+def find_outgoing(message: MessageIdentity) -> ClaimedMessage | None:
+    """Return the current outbox row of a message, in any delivery cycle."""
+    statement = "SELECT * FROM queues_claimed_wh_outbox WHERE message_id = %s AND position = %s"
+    return next((ClaimedMessage(*row) for row in _fetch(statement, message.message_id, message.position)), None)
+
+
+def delete_outgoing(message_id: UUID) -> bool:
+    """Delete an outbox message as published, whatever its lease. Return False if it is gone. Needs a transaction."""
+    # This locks the stream first, and ends its wait for the message's next attempt.
+    _fetch("SELECT queues_run_now_wh_outbox(%s)", message_id)
+    return bool(_fetch("SELECT queues_record_wh_outbox(%s, '[]')", uuid_array([message_id]))[0][0])
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,8 @@ from queues.transports.kombu import close_all
 log = structlog.get_logger(__name__)
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
-MAX_RECONNECT_SECONDS = 30
+MAX_RECONNECT_SECONDS = 5
+"""Well below a lease, so that after an outage the drainer is back before others take over its messages."""
 
 
 class Command(BaseCommand):

@@ -4,6 +4,7 @@ Handlers of `test.Gate` messages block until the file `cluster.gate` exists. "Ef
 """
 
 import json
+import os
 import signal
 
 import pytest
@@ -208,6 +209,14 @@ def test_crash_dead_letters_only_the_message_that_caused_it(cluster):
 
 
 @pytest.mark.slow
+def test_message_that_sends_sigterm_to_its_process_is_dead_lettered(cluster):
+    (payload,) = unique_payloads(1)
+    cluster.send("test.SigtermItself", payload)
+
+    assert cluster.wait_for_dead_letter(payload)[0] == Cause.WORKER_LOST
+
+
+@pytest.mark.slow
 def test_process_with_an_overdue_sync_handler_is_replaced(cluster):
     overdue, later = unique_payloads(2)
     cluster.send("test.Hang", overdue, stream=overdue)
@@ -255,7 +264,7 @@ def test_draining_continues_after_the_broker_loses_its_data(cluster):
 @pytest.mark.slow
 @pytest.mark.parametrize("message_type", ["test.Gate", "test.GateNonAtomic"])
 def test_handler_that_outlives_its_database_is_retried(cluster, message_type):
-    payload = start_at_gate(cluster, message_type)
+    payload = start_at_gate(cluster, message_type, max_attempts=1)
     cluster.servers.postgres.stop()
     try:
         failed_tasks = cluster.log(cluster.worker).count("raised unexpected")
@@ -271,19 +280,28 @@ def test_handler_that_outlives_its_database_is_retried(cluster, message_type):
 @pytest.mark.slow
 @pytest.mark.parametrize("interrupt", [restart_database, crash_database])
 def test_database_restart_neither_loses_nor_repeats_writes(cluster, interrupt):
-    running, payloads = start_at_gate(cluster), unique_payloads(40)
-    cluster.send("test.Async", *payloads)
+    running, payloads = start_at_gate(cluster, max_attempts=1), unique_payloads(40)
+    cluster.send("test.Async", *payloads, max_attempts=1)
     eventually(lambda: cluster.get_effects(payloads), "the messages are being drained")
 
     interrupt(cluster)
+    cluster.assert_handled_once(payloads)
     cluster.gate.touch()
 
     cluster.assert_handled_once([running, *payloads])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pool", ["prefork", "solo", "threads"])
-def test_warm_shutdown_finishes_the_running_message_and_releases_the_rest(cluster, pool):
+@pytest.mark.parametrize(
+    ("pool", "kill"),
+    [
+        ("prefork", os.killpg),  # As systemd does.
+        pytest.param("prefork", os.kill, marks=pytest.mark.exhaustive),
+        ("solo", os.kill),
+        ("threads", os.kill),
+    ],
+)
+def test_warm_shutdown_finishes_the_running_message_and_releases_the_rest(cluster, pool, kill):
     running, *waiting = payloads = unique_payloads(5)
     with cluster.beat_paused():
         if pool != "prefork":
@@ -292,8 +310,15 @@ def test_warm_shutdown_finishes_the_running_message_and_releases_the_rest(cluste
         cluster.send("test.Gate", *payloads, stream=running)
         eventually(lambda: running in cluster.starts(), "the handler starts")
 
-        cluster.worker.send_signal(signal.SIGTERM)
+        kill(cluster.worker.pid, signal.SIGTERM)
         eventually(lambda: "Warm shutdown" in cluster.log(cluster.worker), "the worker starts to shut down")
+        # A pool process that exits lingers for a second. The heartbeats of a drain that goes on outlast that.
+        ((signalled_at,),) = cluster.execute("SELECT now()")
+        statement = (
+            "SELECT 1 FROM wh_service_instances"
+            " WHERE metadata ->> 'draining' IS NOT NULL AND last_heartbeat_at > %s::timestamptz + interval '2 seconds'"
+        )
+        eventually(lambda: kill is os.kill or cluster.execute(statement, signalled_at), "the handler outlives SIGTERM")
         cluster.gate.touch()
 
         assert cluster.worker.wait(TIMEOUT) == 0

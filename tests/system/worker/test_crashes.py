@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import signal
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -69,6 +70,20 @@ def test_overdue_sync_handler_lets_other_handlers_finish_before_the_process_exit
 
 
 @pytest.mark.slow
+def test_quicker_types_are_served_while_an_overdue_handler_waits_for_a_slow_one(shop):
+    shop.settings = {"SHUTDOWN_GRACE_SECONDS": 60}
+    send("test.Hang", "overdue")
+    send("test.Gate", "slow")
+    send("test.Good", "quick", delay=timedelta(seconds=4))
+
+    drainer = shop.drainer()
+    eventually(lambda: shop.effects() or drainer.poll(), "the quick message is handled")
+    shop.gate.touch()
+
+    assert (drainer.wait(), shop.effects()) == (os.EX_TEMPFAIL, ["quick", "slow"])
+
+
+@pytest.mark.slow
 def test_handler_interrupted_by_an_overdue_one_uses_no_attempt(shop):
     shop.settings = {"SHUTDOWN_GRACE_SECONDS": 0.1}
     overdue = send("test.Hang", "overdue").message_id
@@ -95,6 +110,26 @@ def test_handler_that_blocks_other_threads_is_dead_lettered(shop, message_type, 
 
     assert (DeadLetter.objects.get().source_id, shop.effects()) == (message_id, ["next"])
     assert f"in {function}" in shop.log(shop.processes[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("message_type", "classifiers"),
+    [
+        ("test.EndlessError", []),
+        ("test.Fail", ["tests.system.worker.shop.handlers.classify_for_ever"]),
+        pytest.param("test.EndlessErrorNonAtomic", [], marks=pytest.mark.exhaustive),
+    ],
+)
+def test_time_limit_covers_the_description_of_an_error(shop, message_type, classifiers):
+    shop.settings = {"CLASSIFIERS": classifiers}
+    send(message_type, "stuck", stream="s")
+    send("test.Good", "next", stream="s")
+
+    assert shop.drain_to_the_end() == [os.EX_TEMPFAIL, 0]
+
+    assert "TimeLimitExceeded" in DeadLetter.objects.get().error_text
+    assert shop.effects() == ["next"]
 
 
 @pytest.mark.slow

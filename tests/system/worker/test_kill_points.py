@@ -112,8 +112,10 @@ def test_attempt_is_counted_only_for_the_message_that_was_running(shop, point):
 
     assert shop.drain_to_the_end(TEST_KILL_AT=point) == [KILLED, 0]
 
-    was_running = point in ("before_handler", "after_handler", "before_record", "before_commit")
-    assert get_log() == ([(first.message_id, 1, "worker_lost")] if was_running else [])
+    outcomes = {"before_handler": "worker_lost"} | dict.fromkeys(
+        ["after_handler", "before_record", "before_commit"], "released"
+    )
+    assert get_log() == ([(first.message_id, 1, outcomes[point])] if point in outcomes else [])
     assert shop.effects() == ["a", "b", "c"]
 
 

@@ -40,10 +40,10 @@ def run_scheduled(shop, kill_at):
     return shop.run("dead_letters", "run-scheduled", TEST_KILL_AT=kill_at).wait()
 
 
-def complete_run(shop, message_type, kill_at, canary=2):
+def complete_run(shop, message_type, kill_at):
     """Start a run, and alternate the dispatcher and a drainer until it ends. Return it and the abnormal exits."""
     run_id, user = prepare_run(shop, message_type)
-    services.start(user=user, run_id=run_id, plan=Plan(canary=canary, ramp=0), count=COUNT)
+    services.start(user=user, run_id=run_id, plan=Plan(canary=2, ramp=0), count=COUNT)
     statuses = []
     for _ in range(10):
         statuses.append(run_scheduled(shop, kill_at))
@@ -65,8 +65,7 @@ def drain_on_build(shop, build):
     ["after_settle", *(pytest.param(each, marks=pytest.mark.slow) for each in ("after_send", "after_dispatch"))],
 )
 def test_run_recovers_each_letter_once_despite_a_kill(shop, point):
-    # A canary has a single attempt, which this kill would use if no other message happened to be running.
-    run, failures = complete_run(shop, "test.Async", point, canary=0 if point == "after_settle" else 2)
+    run, failures = complete_run(shop, "test.Async", point)
 
     assert (failures, run.state, item_counts(run.pk)) == ([KILLED], RunState.FINISHED, {"recovered": COUNT})
     assert sorted(shop.effects()) == [str(number) for number in range(COUNT)]

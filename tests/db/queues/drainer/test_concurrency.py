@@ -2,20 +2,23 @@
 
 import asyncio
 import threading
+import time
 from collections import Counter, defaultdict
 
 import pytest
+from django.db import transaction
 
 from deadletters.models import DeadLetter
 from queues import NewMessage, handles, publish, send, send_many
 from queues.core.sources import INBOX, SOURCES, Queue
-from queues.drainer import drain
+from queues.drainer import drain, loop
 from queues.models import InboxMessage, Stream
 from tests.support.claims import claim_messages
 from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
 from tests.support.threads import TIMEOUT, drain_threaded
 from tests.support.tiers import slow_after
+from tests.support.workers import eventually
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
 
@@ -99,6 +102,46 @@ def test_slow_type_does_not_starve_other_types_or_the_outbox(configure, use_stre
 
     assert set(report.counts) == {"success"}
     assert delivered.is_set()
+
+
+@pytest.mark.slow
+def test_lanes_are_served_beside_a_slower_one_after_the_time_is_up_and_the_drain_still_ends(monkeypatch):
+    monkeypatch.setattr(loop, "OCCUPIED_SECONDS", 0.1)
+    served = threading.Event()
+    handles("test.Slow")(lambda message: served.wait(TIMEOUT))
+
+    @handles("test.N")
+    def never_runs_out(message):
+        time.sleep(0.3)
+        send("test.N", message.payload + 1)
+        if message.payload == 4:
+            served.set()
+
+    send_many([NewMessage(type=name, payload=0) for name in ("test.Slow", "test.Slow", "test.N")])
+    report = drain_threaded(seconds=0.5)
+
+    assert (served.is_set(), report.more) == (True, True)
+    assert sorted(InboxMessage.objects.values_list("message_type", flat=True)) == ["test.N", "test.Slow"]
+
+
+@pytest.mark.slow
+def test_suspect_that_waits_for_a_slow_handler_does_not_hold_up_other_types():
+    served, calls = threading.Event(), []
+    handles("test.N")(lambda message: calls.append("suspect"))
+    handles("test.Quick")(lambda message: (calls.append("quick"), served.set()))
+
+    @handles("test.Slow", atomic=False)
+    def slow(message):
+        with transaction.atomic():
+            InboxMessage.objects.filter(pk=send("test.N", 0).message_id).update(suspect=True, attempts=1)
+        eventually(InboxMessage.objects.filter(suspect=True).exclude(lease_token=None).exists, "it is claimed")
+        send("test.Quick", 0)
+        served.wait(TIMEOUT)
+
+    send("test.Slow", 0)
+    drain_threaded()
+
+    assert calls == ["quick", "suspect"]
 
 
 @pytest.mark.slow

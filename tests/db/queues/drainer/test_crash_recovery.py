@@ -11,6 +11,7 @@ from queues import Delay, send
 from queues.core.outcomes import Cause, FailureReason
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, recover_journal
+from queues.drainer.delivery import MAX_REFUNDS
 from tests.support.sources import always_fail, attempt_counters
 
 pytestmark = pytest.mark.django_db
@@ -122,6 +123,42 @@ def test_attempt_interrupted_by_another_message_is_refunded(inbox, crash, culpri
 
     assert DeadLetter.objects.get().source_id == guilty
     assert get_counters(inbox) == [(1, 1, False)]
+
+
+def test_crashes_after_the_handler_has_returned_are_refunded_up_to_a_limit(work, crash):
+    work.put(max_attempts=1)
+    for _ in range(MAX_REFUNDS + 2):
+        assert not DeadLetter.objects.exists()
+        crash(work, State.UNRECORDED)
+        recover_crashed_drains()
+
+    assert "AttemptInterrupted" in DeadLetter.objects.get().error_text
+
+
+def test_running_message_is_only_a_suspect_if_another_was_being_recorded(inbox, crash):
+    for number in range(2):
+        inbox.put(number, max_attempts=1)
+    crash(inbox, State.RUNNING, State.UNRECORDED)
+
+    assert inbox.drain().counts == {"success": 2}
+
+
+@pytest.mark.parametrize("stream", [None, "s"])
+def test_lease_that_expired_during_a_restart_is_left_to_its_drainer(work, configure, sql, stream):
+    work.put(stream=stream)
+    work.claim()
+    work.expire_leases()
+    sql(
+        "INSERT INTO wh_service_instances (instance_id, service_name, host_name, process_id, last_heartbeat_at)"
+        " SELECT instance_id, '', '', 1, pg_postmaster_start_time() - interval '1 second'"
+        f" FROM (SELECT instance_id FROM {work.source} UNION SELECT instance_id FROM wh_streams) leases"
+        " WHERE instance_id IS NOT NULL"
+    )
+
+    configure(LEASE_SECONDS=10**9)
+    assert work.claim()[0] == []
+    configure(LEASE_SECONDS=0.3, RENEWAL_SECONDS=0.1)
+    assert len(work.claim()[0]) == 1
 
 
 def test_crash_before_the_messages_are_journaled_releases_them(work, crash):

@@ -102,6 +102,33 @@ def write_and_crash(message):
     crash()
 
 
+@handles("test.SigtermItself", max_attempts=1)
+def terminate_own_process(message):
+    log_start(message)
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(3600)
+
+
+class EndlessError(Exception):
+    def __str__(self):
+        time.sleep(3600)
+
+
+def classify_for_ever(error):
+    time.sleep(3600)
+
+
+@handles("test.EndlessError", max_attempts=1, time_limit=0.5)
+@handles("test.EndlessErrorNonAtomic", max_attempts=1, time_limit=0.5, atomic=False)
+def raise_endless_error(message):
+    raise EndlessError
+
+
+@handles("test.Fail", max_attempts=1, time_limit=0.5)
+def fail(message):
+    raise ValueError
+
+
 @handles("test.CrashTogether", concurrency=4, max_attempts=1)
 async def crash_beside_others(message):
     """The payload that ends in "0" crashes. On the first attempt, it waits until three others are running."""
