@@ -22,6 +22,7 @@ MAX_RETENTION_DAYS = 36_500
 MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
+MAX_WAIT_SECONDS = 30 * 24 * 3600
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,6 +47,9 @@ class Conf:
     observation_seconds: float = 120
     """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
 
+    wait_seconds: float = 24 * 3600
+    """How long a run waits for an error to clear, if a policy has started it or an operator has not chosen a time."""
+
     retention_days: Mapping[str, int] = field(default_factory=dict)
     """Days to keep closed letters, for any of CLOSED_STATUSES. A status that is not listed is kept."""
 
@@ -67,6 +71,7 @@ class Conf:
         if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:
             raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
         _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
+        _check_seconds("WAIT_SECONDS", self.wait_seconds, MAX_WAIT_SECONDS)
         _check_subject_rules(self.subject_rules)
         if not isinstance(self.connectors, Mapping):
             raise InvalidSetting("CONNECTORS", type(self.connectors), "a dictionary of connectors by name")

@@ -21,6 +21,7 @@ from deadletters.core.rights import describe_sources
 from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
+from deadletters.recovery import probes
 from queues.core.outcomes import Cause
 from queues.core.sources import BROKER, SOURCES
 from queues.models import SourcePause
@@ -70,6 +71,13 @@ class PolicyForm(OptimisticLockForm):
                 " those of queues have the other causes."
             )
             self.add_error("cause", ValidationError(message, code="no_match"))
+        if self.cleaned_data["waits_for_canary"] and self.cleaned_data["is_automatic"]:
+            if not source:
+                self.add_error("source", "Choose a source, because only some sources confirm that a probe succeeded.")
+            elif refusal := probes.explain_refusal([source]):
+                self.add_error("waits_for_canary", refusal)
+            if self.cleaned_data.get("max_recoveries") == 0:
+                self.add_error("max_recoveries", "Allow at least one recovery, for when the error has cleared.")
 
     def is_valid(self) -> bool:
         is_valid = super().is_valid()
@@ -81,6 +89,7 @@ class PolicyForm(OptimisticLockForm):
     class Meta:
         labels = {
             "is_automatic": "Recover automatically",
+            "waits_for_canary": "Wait for the error to clear",
             "max_recoveries": "Maximum automatic recoveries",
             "cooldown_seconds": "Cooldown (seconds)",
             "exhausted_action": "After the last recovery fails",
@@ -93,6 +102,10 @@ class PolicyForm(OptimisticLockForm):
             "cause": "Why the message was dead-lettered. A manual policy can leave it empty to match any cause.",
             "failure_reason": "Leave empty to match any reason.",
             "is_automatic": "If unchecked, matching letters stay open until they are recovered manually.",
+            "waits_for_canary": (
+                "Instead of a cooldown, try one letter of each group at a time, and recover the others when one"
+                " succeeds. These probes do not count as recoveries."
+            ),
             "max_recoveries": "Number of automatic recoveries before a letter is held or given up.",
             "cooldown_seconds": "Delay before the first automatic recovery. It doubles after each one.",
         }
@@ -114,6 +127,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         "cause",
         "failure_reason",
         "is_automatic",
+        "waits_for_canary",
         "max_recoveries",
         "cooldown_seconds",
         "exhausted_action",

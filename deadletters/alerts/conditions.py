@@ -35,6 +35,7 @@ from deadletters.models import (
     ConnectorState,
     DeadLetter,
     FailureGroup,
+    FingerprintSource,
     GroupCount,
     GroupFingerprint,
     GroupState,
@@ -78,7 +79,10 @@ def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     if rule.source:
         is_new = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).new)
     else:
-        is_new = Q(state=GroupState.NEW, state_at__gte=since)
+        # A probe can create a group, but is not counted as a failure of its source.
+        counted = FingerprintSource.objects.filter(fingerprint=OuterRef("fingerprint"), version=OuterRef("version"))
+        has_failed = Exists(GroupFingerprint.objects.filter(Exists(counted), group=OuterRef("pk")))
+        is_new = Q(has_failed, state=GroupState.NEW, state_at__gte=since)
     return _describe_groups(rule, _get_groups(rule, now).filter(is_new), "New error")
 
 

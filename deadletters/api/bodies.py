@@ -157,6 +157,9 @@ class PlanOptions(Body):
     stop_failures = serializers.IntegerField(help_text="Failures that stop the run. Null for never.", **CLEARABLE)
     stop_share = serializers.FloatField(required=False, help_text="Failure rate, up to 1, also required for a stop.")
     deadline_seconds = serializers.IntegerField(required=False, help_text="Time to wait for each outcome.")
+    wait_seconds = serializers.IntegerField(
+        required=False, help_text="Time to wait for the error to clear, trying one letter at a time. 0 does not wait."
+    )
     include_held = serializers.BooleanField(required=False)
     skip_warned = serializers.BooleanField(required=False, help_text="Skip the letters that have warnings.")
     starts_at = TimeField(**CLEARABLE)

@@ -170,6 +170,7 @@ class Run(Serializer):
     plan = DictField()
     group_id = UUIDField(allow_null=True)
     build = CharField(allow_null=True)
+    probes = IntegerField(help_text="The letters sent to find out whether the error has cleared.")
     created_at = DateTimeField()
     snapshot_at = DateTimeField(allow_null=True)
     starts_at = DateTimeField(allow_null=True)
@@ -185,7 +186,7 @@ class RunWait(Serializer):
     dead_letter_ids = ListField(child=UUIDField(), help_text="The oldest of those letters.")
     since = DateTimeField()
     until = DateTimeField(allow_null=True, help_text="When the wait ends at the latest.")
-    next_send_at = DateTimeField(allow_null=True, help_text="When an extra letter is sent if no outcome arrives.")
+    next_send_at = DateTimeField(allow_null=True, help_text="When the next probe or extra letter is sent.")
 
 
 class RunStatus(Run):

@@ -16,6 +16,15 @@ class StopReason(models.TextChoices):
     CANARY_FAILED = "canary_failed", _("stopped automatically: %(failed)s of %(completed)s canaries failed")
     TOO_MANY_FAILURES = "too_many_failures", _("stopped automatically: %(failed)s of %(completed)s letters failed")
     CANARY_UNOBSERVED = "canary_unobserved", _("stopped automatically: %(connector)s could not check the canaries")
+    ERROR_DID_NOT_CLEAR = (
+        "error_did_not_clear",
+        _("stopped waiting: the error had not cleared after %(probes)s probe(s)"),
+    )
+    NO_PROBE_SENT = (
+        "no_probe_sent",
+        _("stopped waiting without a probe: the run was paused, or no letter was first in its stream"),
+    )
+    NO_RECEIPTS = "no_receipts", _("stopped waiting: %(source)s sends no receipts, so no probe can be confirmed")
     DISPATCH_FAILED = "dispatch_failed", _("stopped automatically after repeated %(error)s; see the worker's log")
     INVALID_PLAN = "invalid_plan", _("invalid plan: %(error)s")
     INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
@@ -28,6 +37,7 @@ class ItemReason(models.TextChoices):
     """Why an item was skipped or timed out. Most codes are written by `sql/recover.sql` and `sql/runs.sql`."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
+    HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")
     RECOVERING = "recovering", _("already being recovered by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
     RECOVERED_EARLIER = "recovered_earlier", _("an earlier recovery succeeded")

@@ -7,6 +7,7 @@ from django.db.models import Q
 from django.db.models.functions import Now
 from django.db.models.lookups import Exact
 from django.urls import reverse
+from django.utils.functional import cached_property
 from django.utils.translation import gettext_lazy
 
 from deadletters.models.reasons import ItemReason, StopReason, format_reason
@@ -39,6 +40,7 @@ class RecoveryPolicy(models.Model):
         choices=[(r.value, r.name.replace("_", " ").lower()) for r in FailureReason], null=True, blank=True
     )
     is_automatic = models.BooleanField(db_default=True)
+    waits_for_canary = models.BooleanField(default=False, db_default=False)  # See `recovery.probes`.
     max_recoveries = models.PositiveIntegerField(db_default=0)
     cooldown_seconds = models.PositiveIntegerField(db_default=3600)
     exhausted_action = models.TextField(choices=ExhaustedAction, db_default=ExhaustedAction.HOLD)
@@ -137,6 +139,10 @@ class RecoveryRun(models.Model):
             text to keep numbers exact.
         confirmed_at: When a user started the run. `starts_at` can be later.
         restarted_at: If set, the window and the stop rule count only the items that were sent since then.
+        wait_ends_at: The deadline of a run that waits for its canary (see `recovery.probes`), once it has started.
+        waiting_since: The start of its current wait, or None if it is not waiting.
+        last_probe_id: The item of the latest probe since then. `probe_count` counts the probes of all its waits.
+        cleared_at: When a probe ended the latest wait.
         fingerprints: The most frequent fingerprints, if the run is not limited to one group.
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
             that its user may recover. The snapshot narrows them to those of its letters.
@@ -175,6 +181,12 @@ class RecoveryRun(models.Model):
     finished_at = models.DateTimeField(null=True)
     has_passed_canary = models.BooleanField(db_default=False)
     restarted_at = models.DateTimeField(null=True)
+    wait_ends_at = models.DateTimeField(null=True)
+    waiting_since = models.DateTimeField(null=True)
+    next_probe_at = models.DateTimeField(null=True)
+    last_probe_id = models.UUIDField(null=True)
+    probe_count = models.IntegerField(db_default=0)
+    cleared_at = models.DateTimeField(null=True)
     rate_tokens = models.FloatField(db_default=0)
     rate_refilled_at = models.DateTimeField(null=True)
     stop_reason = models.TextField(db_default="")  # A StopReason code.
@@ -241,6 +253,10 @@ class RecoveryRun(models.Model):
             # For the recovery history of a group, including runs that covered several groups.
             models.Index(name="deadletters_runs_group", fields=["group_id", "-created_at"]),
             GinIndex(name="deadletters_runs_fingerprints", fields=["fingerprints"]),
+            # For the group page, which polls for runs that wait or have waited.
+            models.Index(
+                name="deadletters_runs_waits", fields=["finished_at"], condition=Q(wait_ends_at__isnull=False)
+            ),
             # For listing the replays of a build.
             models.Index(name="deadletters_runs_generation", fields=["generation"], condition=Q(kind=RunKind.REPLAY)),
         ]
@@ -259,6 +275,14 @@ class RecoveryRun(models.Model):
     @property
     def has_ended(self) -> bool:
         return self.state in (RunState.STOPPED, RunState.FINISHED)
+
+    @property
+    def is_waiting_for_canary(self) -> bool:
+        return self.waiting_since is not None and not self.stop_reason
+
+    @cached_property
+    def last_probe(self) -> "RecoveryItem | None":
+        return self.items.filter(pk=self.last_probe_id).first() if self.last_probe_id else None
 
     @property
     def stop_message(self) -> str:
@@ -288,6 +312,7 @@ class RecoveryItem(models.Model):
     Attributes:
         position: The order in which the items are sent, after the canaries.
         is_canary: The letter is one of those that the run tries first.
+        is_probe: The letter is a canary that was sent to find out whether its error has cleared.
         reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
         delayed_until: Set if the handler postponed the message with `Delay`.
     """
@@ -299,6 +324,7 @@ class RecoveryItem(models.Model):
     stream_id = models.UUIDField(null=True)
     state = models.TextField(choices=ItemState, db_default=ItemState.WAITING)
     is_canary = models.BooleanField(db_default=False)
+    is_probe = models.BooleanField(db_default=False)
     cycle = models.IntegerField()
     row_version = models.IntegerField()
     fingerprint = models.CharField(max_length=16, null=True)

@@ -20,7 +20,7 @@ from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.reasons import StopReason
 from deadletters.parsing.patches import Patch
-from deadletters.recovery import patching, store, waits
+from deadletters.recovery import patching, probes, store, waits
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.snapshot import take_snapshot
 from deadletters.recovery.window import ItemCounts
@@ -92,7 +92,7 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
     """Take the next step of a locked run. Return False if the run has to wait."""
     if run.stop_reason:
         store.withdraw_blocked_items(run.pk)
-        if not store.skip_waiting_items(run.pk):
+        if not (probes.hold_unsent_letters(run) or store.skip_waiting_items(run.pk)):
             store.end_run(run.pk, RunState.STOPPED)
         return True
     if run.state == RunState.PREPARING:
@@ -107,9 +107,15 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
             store.set_stop_reason(run.pk, StopReason.INVALID_PLAN, error=error_message(error))
             return True
     if run.state == RunState.READY:
-        store.mark_canaries(run.pk, plan.canary)
+        if plan.wait_seconds:
+            probes.begin_wait(run, plan)
+        else:
+            store.mark_canaries(run.pk, plan.canary)
         store.update_run(run.pk, state=RunState.RUNNING, started_at=Now())
         return True
+    if run.waiting_since:
+        cache.pop(run.pk, None)
+        return probes.step(run, plan)
     return _step_running(run, plan, cache)
 
 
@@ -123,6 +129,9 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     counts = cache[run.pk] = ItemCounts.load(run, plan)
     ends_canary = counts.ends_canary(run, plan)
 
+    if probes.has_error_returned(run, plan, counts):
+        probes.begin_wait(run, plan)
+        return True
     if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=ends_canary):
         reason = StopReason.CANARY_FAILED if plan.is_in_canary(run) else StopReason.TOO_MANY_FAILURES
         store.set_stop_reason(run.pk, reason, failed=counts.failed, completed=counts.completed)
@@ -131,6 +140,8 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     if not counts.waiting:
         if counts.in_flight or counts.delayed:
             return False
+        if run.cleared_at and probes.return_failed_items(run, sent_before=run.cleared_at):
+            return True  # They were still in flight when the error cleared.
         store.end_run(run.pk, RunState.FINISHED)
         log.info("recovery_run_finished", run_id=str(run.pk))
         return True

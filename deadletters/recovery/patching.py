@@ -94,13 +94,18 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
     A stream has one letter in flight at a time. If that letter fails again, its successors have not been edited.
     """
-    patch = Patch(run.patch)
     first_by_stream: dict[UUID, RecoveryItem] = {}
     for item in get_sendable_items(run).order_by("-is_canary", "position")[: min(limit, MAX_ITEMS_PER_STEP)]:
         first_by_stream.setdefault(item.stream_id or item.pk, item)
-    items = list(first_by_stream.values())
-    if not store.lock_groups([item.pk for item in items]):
+    return send_batch(run, plan, [item.pk for item in first_by_stream.values()])
+
+
+def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:
+    """Edit and send the given waiting items, of which no two have the same stream."""
+    if not store.lock_groups(item_ids):
         return {}, 0
+    patch = Patch(run.patch)
+    items = list(run.items.filter(pk__in=item_ids).order_by("-is_canary", "position"))
     letters = _lock_letters([item.dead_letter_id for item in items])
 
     sent: Counter[str] = Counter()
@@ -142,8 +147,9 @@ def _edit_and_send(
         exists = DeadLetter.objects.filter(pk=item.dead_letter_id).exists()
         raise PatchMismatch(ItemReason.LOCKED if exists else ItemReason.GONE)
 
-    # A letter that changed after the snapshot is rejected below, with a more specific reason.
-    if (letter.cycle, letter.row_version) == (item.cycle, item.row_version):
+    # A letter that changed after the snapshot is rejected below, with a more specific reason. An item that waits again
+    # after an outage was edited when it was first sent.
+    if item.sent_at is None and (letter.cycle, letter.row_version) == (item.cycle, item.row_version):
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
         result, encoded = _apply(patch, letter, payload)
         if result.is_changed:

@@ -1,5 +1,6 @@
 """The options of a recovery run: canary, window, rate limit and stop rule."""
 
+import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
@@ -7,6 +8,7 @@ from typing import Any, Self
 
 from django.utils.translation import gettext as _
 
+from deadletters.conf import MAX_WAIT_SECONDS, conf
 from deadletters.core.exceptions import field_error
 from deadletters.models import RecoveryRun
 from deadletters.recovery.progress import format_duration
@@ -31,6 +33,7 @@ class Plan:
         stop_failures: Minimum number of failures for an automatic stop, or None to never stop.
         stop_share: Minimum failure rate, from 0 to 1, for an automatic stop.
         deadline_seconds: Time after which a sent item without an outcome times out.
+        wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.probes`.
         include_held: Also send letters that an operator has put on hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         starts_at: The start time, or None to start immediately.
@@ -43,6 +46,7 @@ class Plan:
     stop_failures: int | None = 10
     stop_share: float = 0.2
     deadline_seconds: int = 3600
+    wait_seconds: int = 0
     include_held: bool = False
     skip_warned: bool = False
     starts_at: datetime | None = None
@@ -59,6 +63,7 @@ class Plan:
         if not (_is_number(self.stop_share) and 0 < self.stop_share <= 1):
             raise field_error("stop_share", _("must be more than 0 and at most 1"))
         _validate_integer("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
+        _validate_integer("wait_seconds", self.wait_seconds, 0, MAX_WAIT_SECONDS)
         for name in ("include_held", "skip_warned"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
@@ -76,6 +81,11 @@ class Plan:
         except ValueError:
             raise field_error("starts_at", _("must be a time such as 2026-01-31T12:00+00:00")) from None
         return cls(**{**values, "starts_at": starts_at})
+
+    @classmethod
+    def for_waiting(cls) -> Self:
+        """Return the default plan of a run that waits for its canary."""
+        return cls(wait_seconds=math.ceil(conf().wait_seconds))
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self) | {"starts_at": self.starts_at.isoformat() if self.starts_at else None}
@@ -98,6 +108,9 @@ class Plan:
     def describe(self) -> str:
         """Return a translated one-line summary."""
         parts = [_("canary of %(count)s") % {"count": f"{self.canary:,}"} if self.canary else _("no canary")]
+        if self.wait_seconds:
+            duration = format_duration(self.wait_seconds)
+            parts = [_("wait up to %(duration)s for the error to clear") % {"duration": duration}]
         if self.canary and self.ramp:
             parts.append(_("window growth factor %(factor)s") % {"factor": f"{self.ramp:g}"})
         if self.rate:

@@ -36,19 +36,25 @@ class Progress:
         state: A `RunState`, or "starting" for a started run that waits for its start time or for a worker.
         counts: The number of items in each `ItemState`.
         canary: The size of the canary, or 0 once the run has passed it.
+        is_waiting_for_canary: The run is sending probes.
         stop_message: The translated stop reason, if any.
     """
 
     state: str
     counts: Mapping[str, int]
     canary: int = 0
+    is_waiting_for_canary: bool = False
     stop_message: str = ""
 
     @classmethod
     def for_run(cls, run: RecoveryRun, counts: Mapping[str, int], *, canary: int) -> Self:
         state = "starting" if run.state == RunState.READY and run.starts_at else run.state
         return cls(
-            state=state, counts=counts, canary=0 if run.has_passed_canary else canary, stop_message=run.stop_message
+            state=state,
+            counts=counts,
+            canary=0 if run.has_passed_canary else canary,
+            is_waiting_for_canary=run.is_waiting_for_canary,
+            stop_message=run.stop_message,
         )
 
     @property
@@ -92,7 +98,9 @@ class Progress:
             return _("Starting: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}
         if self.stop_message or self.state in (RunState.STOPPED, RunState.FINISHED):
             return self._describe_end()
-        if self.canary:
+        if self.is_waiting_for_canary:
+            text = _("Waiting for the error to clear")
+        elif self.canary:
             timed_out = self.counts.get(ItemState.TIMED_OUT, 0)  # Other letters may have replaced these.
             size = min(self.canary, self.total - timed_out - self.counts.get(ItemState.SKIPPED, 0))
             text = _("Canary: %(count)s of %(total)s completed") % {
@@ -128,7 +136,7 @@ class Progress:
         Returns None if there is no basis for an estimate.
         """
         remaining = self.waiting + self.in_flight
-        if self.state != RunState.RUNNING or not remaining or self.canary:
+        if self.state != RunState.RUNNING or not remaining or self.canary or self.is_waiting_for_canary:
             return None
         estimates = [self.waiting / rate] if rate else []
         if elapsed > 0 and self.completed:

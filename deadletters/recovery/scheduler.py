@@ -4,25 +4,39 @@ All state is in the database, so any worker can scan, and concurrent scans are s
 """
 
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
 import structlog
-from django.db import connection, transaction
-from django.db.models import DurationField, ExpressionWrapper, Q
+from django.db import DatabaseError, connection, transaction
+from django.db.models import DurationField, ExpressionWrapper, OuterRef, Q, Subquery
 from django.db.models.functions import Now, Random
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor
+from deadletters.core import wakeups
 from deadletters.core.rights import describe_sources
-from deadletters.filters.selection import Letters
+from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Letters, Matching
 from deadletters.groups import refingerprint
-from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
+from deadletters.letters.queries.sources import get_filter_value
+from deadletters.models import (
+    DeadLetter,
+    GroupFingerprint,
+    ItemState,
+    RecoveryItem,
+    RecoveryPolicy,
+    RecoveryRun,
+    RunKind,
+    RunState,
+)
 from deadletters.policies.apply import ScanResult
 from deadletters.policies.decisions import Decision, apply_policies, decide
-from deadletters.recovery import services
+from deadletters.recovery import services, snapshot
 from deadletters.recovery.plan import Plan
 from queues.store.controls import database_now
 
@@ -40,6 +54,8 @@ UNGROUPED_DELAY = timedelta(seconds=30)
 """A due letter that has not been refingerprinted yet is postponed by this much."""
 RESUME_JITTER = timedelta(minutes=10)
 """Letters postponed by a suspension are spread over this period after it."""
+RUN_LOCK_SECONDS = 0.5
+"""The dispatcher locks a run before its letters, so waiting any longer for a run could end in a deadlock."""
 PLAN = Plan(canary=0, ramp=0, stop_failures=None)
 """A scheduled run mixes unrelated errors, so one letter's failure says nothing about the others."""
 
@@ -167,6 +183,9 @@ def _process_batch(scan_start: datetime, *, requested_only: bool) -> int:
     DeadLetter.objects.filter(pk__in=ungrouped).update(next_recovery_at=now + UNGROUPED_DELAY)
     if requested:  # An operator's request bypasses the circuit breaker.
         start_run(requested, scan_start, reason="Retry requested by an operator")
+    waiting_policies = set(RecoveryPolicy.objects.filter(waits_for_canary=True).values_list("pk", flat=True))
+    _add_to_waiting_runs([pk for pk in by_policy if decisions[pk].policy_id in waiting_policies], now)
+    by_policy = [pk for pk in by_policy if decisions[pk].policy_id not in waiting_policies]
     sources = dict(DeadLetter.objects.filter(pk__in=by_policy).values_list("pk", "source_table"))
     for source in sorted(set(sources.values())):  # One source's failure loop must not suspend the others.
         _recover_unless_suspended([pk for pk in by_policy if sources[pk] == source], source, scan_start)
@@ -186,6 +205,46 @@ def _recover_unless_suspended(ids: Sequence[UUID], source: str, scan_start: date
         recent = sum(failed_at > since for failed_at in letters.values_list("dead_lettered_at", flat=True))
     run_id = start_run(ids, scan_start)
     RecoveryRun.objects.filter(pk=run_id).update(recent_failure_count=recent, sources=[source])
+
+
+def _add_to_waiting_runs(ids: Sequence[UUID], now: datetime) -> None:
+    """Add letters to the waiting run of their group and source. Its probes take the place of the circuit breaker."""
+    groups = GroupFingerprint.objects.filter(
+        fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
+    )
+    letters = DeadLetter.objects.filter(pk__in=ids)
+    letters.update(next_recovery_at=now + UNGROUPED_DELAY)  # Applies to those that cannot be added yet.
+    by_run = defaultdict(list)
+    for letter_id, source, group_id in letters.values_list("pk", "source_table", Subquery(groups.values("group_id"))):
+        if group_id:
+            by_run[group_id, source].append(letter_id)
+    for (group_id, source), letter_ids in by_run.items():
+        try:
+            with statement_timeout(RUN_LOCK_SECONDS):
+                run = _lock_waiting_run(group_id, source, now)
+        except DatabaseError as error:
+            if not is_timeout(error):
+                raise
+            continue
+        snapshot.add_letters(run, letter_ids)
+        DeadLetter.objects.filter(pk__in=letter_ids).update(next_recovery_at=now + RECHECK_DELAY)
+        wakeups.wake_dispatcher()
+
+
+def _lock_waiting_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun:
+    """Return the run that a policy has started for a group and source. Start one if it has ended or is out of time."""
+    runs = RecoveryRun.objects.select_for_update().filter(kind=RunKind.SCHEDULE, group_id=group_id)
+    is_open = Q(finished_at=None, stop_reason="", plan__wait_seconds__gt=0) & ~Q(wait_ends_at__lte=now)
+    if run := runs.filter(is_open, sources=[source]).first():
+        return run
+    scope = Matching(filters=LetterFilter(group=str(group_id), source=get_filter_value(source)))
+    run_id = services.start_automatic(
+        kind=RunKind.SCHEDULE, scope=scope, plan=Plan.for_waiting(), by=Actor(name="schedule"), group_id=group_id
+    )
+    assert run_id is not None  # Only replays can be duplicates.
+    # The run takes no snapshot of its scope, because the policy may cover only some of those letters.
+    runs.filter(pk=run_id).update(state=RunState.READY, sources=[source])
+    return runs.get(pk=run_id)
 
 
 def try_lock() -> bool:

@@ -27,7 +27,7 @@ from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
 from deadletters.models.reasons import ItemReason, StopReason
 from deadletters.parsing.patches import Patch
-from deadletters.recovery import snapshot, store
+from deadletters.recovery import probes, snapshot, store
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
@@ -134,12 +134,15 @@ def start(
     read `RecoveryRun.warnings`.
 
     Raises:
-        ValidationError: `count` is missing or wrong, or there are unacknowledged warnings ("has_warnings").
+        ValidationError: `count` is missing or wrong, there are unacknowledged warnings ("has_warnings"), or the plan
+            waits for a canary that its source cannot confirm.
         StaleChange: `row_version` is given and the run has changed since that version.
     """
     actor, run = _lock_unstarted(user, run_id, row_version)
     if run.patch:
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
+    if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
+        raise field_error("wait_seconds", refusal)
     waiting = runs.count_waiting(run_id)
     if count is not None and count != waiting:
         raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
@@ -191,7 +194,8 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
     """Let a run continue without what it is waiting for: its start time, the observation of its canary, or outcomes.
 
     Letters without an outcome time out, but count neither as failures nor as successes. So other letters replace
-    such canaries, and the run never passes its canary because of them.
+    such canaries, and the run never passes its canary because of them. A run that waits for an error to clear sends its
+    next probe, and continues only if that succeeds.
 
     `seen_at` is when the user saw the wait. A later wait, and letters that were sent later, are not affected.
     """
@@ -202,6 +206,8 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
     details: dict[str, Any] = {"wait": wait.kind.value}
     if wait.kind == WaitKind.START:
         store.update_run(run_id, starts_at=Now())
+    elif wait.kind == WaitKind.ERROR:
+        store.update_run(run_id, next_probe_at=Now())
     elif wait.kind in (WaitKind.OBSERVATION, WaitKind.IMPORT):
         store.update_run(run_id, has_passed_canary=True)
     else:

@@ -5,7 +5,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, connection, transaction
-from django.db.models import Count, QuerySet
+from django.db.models import Count, Max, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 
@@ -14,7 +14,7 @@ from deadletters.core.exceptions import error_message
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import Letters, Matching, Replay, Scope, parse_scope
 from deadletters.letters.queries import listing
-from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunState
 from deadletters.models.reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.replays import replayable_letters
@@ -44,7 +44,7 @@ WITH letters AS MATERIALIZED (
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
      LIMIT %s
 ), numbered AS (
-    SELECT *, row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters
+    SELECT *, %s + row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters
 ), inserted AS (
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
@@ -131,21 +131,34 @@ def take_snapshot(run: RecoveryRun) -> None:
         )
 
 
+def add_letters(run: RecoveryRun, letter_ids: Sequence[UUID]) -> None:
+    """Append letters to a locked run. A letter that the run has skipped gets a new item; any other keeps its item."""
+    # One query for each state, because the index on positions starts with the state.
+    last = max(run.items.filter(state=state).aggregate(at=Max("position"))["at"] or 0 for state in ItemState)
+    items = run.items.filter(dead_letter_id__in=letter_ids)
+    replaced, _ = items.filter(state=ItemState.SKIPPED).delete()
+    if new_ids := set(letter_ids) - set(items.values_list("dead_letter_id", flat=True)):
+        count, _ = _insert_items(run, Letters(ids=list(new_ids)), after=last)
+        store.update_run(run.pk, snapshot_at=Now(), snapshot_size=(run.snapshot_size or 0) + count - replaced)
+
+
 def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object) -> None:
     store.set_stop_reason(run.pk, reason, **params)
     store.end_run(run.pk, state)
 
 
-def _insert_items(run: RecoveryRun, scope: Scope) -> tuple[int, list[str] | None]:
+def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, list[str] | None]:
     """Insert up to `MAX_ITEMS` + 1 items. Return their number, and their sources among those that the run may send."""
     queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in get_querysets(scope)]
     selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
     params = [param for _, query_params in queries for param in query_params]
     with connection.cursor() as cursor:
-        cursor.execute(_INSERT_ITEMS_SQL.format(selection=selection), [run.sources, *params, MAX_ITEMS + 1, run.pk])
+        cursor.execute(
+            _INSERT_ITEMS_SQL.format(selection=selection), [run.sources, *params, MAX_ITEMS + 1, after, run.pk]
+        )
         count, sources = cursor.fetchone()
         if isinstance(scope, Letters):
-            cursor.execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": count, "ids": list(scope.ids)})
+            cursor.execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})
             count += cursor.rowcount
     return count, sources
 

@@ -1,7 +1,7 @@
 """Explain what a run is waiting for. The run's page, the API and the commands all show the result of `get_wait`."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from uuid import UUID
 
@@ -28,6 +28,7 @@ class WaitKind(models.TextChoices):
 
     START = "start", _("Waiting for its start time")
     CANARY = "canary", _("Waiting for the canary: %(count)s without an outcome")
+    ERROR = "error", _("Waiting for the error to clear")
     OBSERVATION = "observation", _("Waiting to see whether the unconfirmed canaries fail again")
     IMPORT = "import", _("Waiting for an import from %(connector)s, to see whether the canaries failed again")
     OUTCOMES = "outcomes", _("Waiting for letters in flight: %(count)s without an outcome")
@@ -43,7 +44,7 @@ class Wait:
     Attributes:
         until: When the wait ends at the latest, if that is known.
         count: The number of letters without an outcome. `letter_ids` are the oldest of them.
-        next_send_at: When the run sends an extra letter if there is still no outcome.
+        next_send_at: When the run sends its next probe, or an extra letter if there is still no outcome.
     """
 
     kind: WaitKind
@@ -74,6 +75,12 @@ def get_wait(run: RecoveryRun) -> Wait | None:
         return None
 
     counts = ItemCounts.load(run, plan)
+    if run.waiting_since:
+        if run.last_probe and run.last_probe.state == ItemState.SENT:
+            return _get_outcome_wait(run, plan, replace(counts, next_extra_at=None), now)
+        return Wait(
+            kind=WaitKind.ERROR, since=run.waiting_since, until=run.wait_ends_at, next_send_at=run.next_probe_at
+        )
     ends_canary = counts.ends_canary(run, plan)
     if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=ends_canary):
         return None
@@ -123,5 +130,5 @@ def _get_outcome_wait(run: RecoveryRun, plan: Plan, counts: ItemCounts, now: dat
     elif not counts.in_flight:
         kind = WaitKind.DELAY
     else:
-        kind = WaitKind.CANARY if plan.is_in_canary(run) else WaitKind.OUTCOMES
+        kind = WaitKind.CANARY if plan.is_in_canary(run) or run.waiting_since else WaitKind.OUTCOMES
     return Wait(kind=kind, letter_ids=letter_ids, next_send_at=counts.next_extra_at, **totals)

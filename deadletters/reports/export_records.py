@@ -68,6 +68,7 @@ def serialize_run(run: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]
         "plan": run.plan,
         "group_id": run.group_id and str(run.group_id),
         "build": run.generation,
+        "probes": run.probe_count,
         **_serialize_times(run, "created_at", "snapshot_at", "starts_at", "started_at", "finished_at"),
     }
 

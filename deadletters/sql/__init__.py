@@ -38,6 +38,7 @@ FILES = [
     "schedule.sql",
     "runs.sql",
     "timeouts.sql",
+    "probes.sql",
 ]
 CONSTANTS = {
     **name_constants(RecoveryStatus, Disposition, FailureReason),

@@ -128,8 +128,9 @@ BEGIN
                failure_reason = m.failure_reason, error_text = m.error_text,
                error_line = m.error_line, failure_detail = m.failure_detail,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
-               -- RabbitMQ repeats the time of the first failure.
-               dead_lettered_at = CASE WHEN m.dead_lettered_at > greatest(l.dead_lettered_at, l.last_recovery_at)
+               dead_lettered_at = CASE WHEN deadletters_is_probe(m.item_id) THEN l.dead_lettered_at
+                                       -- RabbitMQ repeats the time of the first failure.
+                                       WHEN m.dead_lettered_at > greatest(l.dead_lettered_at, l.last_recovery_at)
                                        THEN m.dead_lettered_at ELSE p_now END,
                dead_lettered_by = NULL, error_fingerprint = m.fingerprint,
                error_fingerprint_version = m.fingerprint_version, fingerprint_checked_at = NULL,

@@ -157,7 +157,8 @@ BEGIN
            failure_reason = m.failure_reason, error_text = m.error_text, error_line = deadletters_error_line(m.error_text),
            failure_detail = m.failure_detail, cause = m.cause, attempts_when_dlq = m.attempts, delays_when_dlq = g.delays,
            error_fingerprint = m.fingerprint, error_fingerprint_version = m.fingerprint_version,
-           fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_at = p_now, dead_lettered_by = p_instance_id,
+           fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_by = p_instance_id,
+           dead_lettered_at = CASE WHEN deadletters_is_probe(g.recovery_item_id) THEN l.dead_lettered_at ELSE p_now END,
            generation = p_generation, occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1,
            recovery_status = {{RecoveryStatus.PENDING}}, recovered_at = NULL, next_recovery_at = NULL,
            -- The count of automatic recoveries restarts on a build that the letter has not been tried on.

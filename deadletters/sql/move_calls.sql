@@ -64,17 +64,20 @@ END $$;
 -- Saves the latest failure of each letter as an occurrence.
 --
 -- p_failures: see deadletters_record_failures.
-CREATE FUNCTION deadletters_write_occurrences(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+CREATE FUNCTION deadletters_write_occurrences(p_failures jsonb, p_now timestamptz) RETURNS void
+LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     INSERT INTO deadletters_occurrences (
            dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
            last_reported_error, import_key)
-    SELECT l.dead_letter_id, l.occurrence_count, l.dead_lettered_at, l.dead_lettered_by, l.generation,
+    SELECT l.dead_letter_id, l.occurrence_count,
+           CASE WHEN f.item_id IS NOT NULL AND deadletters_is_probe(f.item_id) THEN p_now ELSE l.dead_lettered_at END,
+           l.dead_lettered_by, l.generation,
            least(f.token_cycle, l.cycle), l.cause, l.failure_reason, l.error_text, l.failure_detail, l.error_fingerprint,
            l.error_fingerprint_version, l.attempts_when_dlq, l.delays_when_dlq, f.last_reported_error, f.import_key
       FROM jsonb_to_recordset(p_failures) AS f(
-           dead_letter_id uuid, last_reported_error text, import_key uuid, token_cycle integer)
+           dead_letter_id uuid, last_reported_error text, import_key uuid, token_cycle integer, item_id uuid)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = f.dead_letter_id LIMIT 1) l;
 END $$;
 
@@ -172,21 +175,22 @@ END $$;
 CREATE FUNCTION deadletters_record_failures(p_failures jsonb, p_now timestamptz) RETURNS void
 LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
-    v_letters uuid[];
+    v_hooked uuid[];
     v_recoveries jsonb;
 BEGIN
-    SELECT array_agg(f.dead_letter_id), jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
-      INTO v_letters, v_recoveries
+    SELECT array_agg(f.dead_letter_id) FILTER (WHERE f.item_id IS NULL OR NOT deadletters_is_probe(f.item_id)),
+           jsonb_agg(f) FILTER (WHERE NOT f.is_new OR f.item_id IS NOT NULL)
+      INTO v_hooked, v_recoveries
       FROM jsonb_to_recordset(p_failures) AS f(
            dead_letter_id uuid, is_new boolean, item_id uuid, import_key uuid, recovered_number integer);
     PERFORM deadletters_apply_policies(deadletters_find_undecided(p_failures, p_now), p_now);
-    PERFORM deadletters_write_occurrences(p_failures);
+    PERFORM deadletters_write_occurrences(p_failures, p_now);
     PERFORM deadletters_write_subjects(p_failures);
     IF v_recoveries IS NOT NULL THEN
         PERFORM deadletters_record_failed_recoveries(v_recoveries, p_now);
     END IF;
     IF EXISTS (SELECT FROM queues_dead_letter_subscriptions) THEN
-        PERFORM deadletters_enqueue_hooks(v_letters);
+        PERFORM deadletters_enqueue_hooks(v_hooked);
     END IF;
 END $$;
 

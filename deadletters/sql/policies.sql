@@ -110,7 +110,8 @@ $$;
 -- what "*.charge" has opted out. A missing cause is inferred from the reason.
 --
 -- The cooldown doubles with each of the p_attempts earlier recoveries, up to one day. It is then scaled to 50-100% by
--- the random end of the letter's id, so that every call computes the same time.
+-- the random end of the letter's id, so that every call computes the same time. A policy that waits for a canary has
+-- probes instead of a cooldown.
 --
 -- p_policies: rows to use instead of those in deadletters_recovery_policies, as a JSON array.
 -- is_opted_out: the policy is manual, and names a source or a message type.
@@ -135,7 +136,8 @@ CREATE FUNCTION deadletters_evaluate_policy(
     )
     SELECT p.id, p.is_automatic, NOT p.is_automatic AND (p.source <> '' OR p.message_type <> ''),
            CASE WHEN p.is_automatic THEN p.max_recoveries END, p.exhausted_action,
-           CASE WHEN p.is_automatic AND p_attempts < p.max_recoveries
+           CASE WHEN p.is_automatic AND p_attempts < p.max_recoveries AND p.waits_for_canary THEN p_failed_at
+                WHEN p.is_automatic AND p_attempts < p.max_recoveries
                 THEN p_failed_at + least(p.cooldown_seconds * 2::float8 ^ least(p_attempts, 60), 86400)
                      * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33) * interval '1 second'
            END
@@ -162,6 +164,14 @@ BEGIN
            AND (p.is_automatic OR l.cause = 'no_handler' AND p.is_opted_out IS NOT TRUE));
 END $$;
 
+-- Returns true if an item has been sent by an unfinished run that waits for its canary. Takes no locks.
+CREATE FUNCTION deadletters_may_return(p_item uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+                    WHERE i.item_id = p_item AND i.state <> 'skipped'
+                      AND r.wait_ends_at IS NOT NULL AND r.finished_at IS NULL);
+END $$;
+
 -- Decides what happens to each letter next, without changing it. Operators' decisions come before the policy.
 --
 -- p_reschedule: compute the end of the cooldown again, instead of trusting the letter's next_recovery_at.
@@ -184,7 +194,7 @@ DECLARE
 BEGIN
     FOR l IN
         SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
-               d.cause, d.occurrence_count, d.decided_at, d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
+               d.cause, d.current_item_id, d.occurrence_count, d.decided_at, d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
                d.error_fingerprint_version = deadletters_error_fingerprint_version()
                    AND d.fingerprint_checked_at IS NULL AS awaits_group,
                CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
@@ -233,6 +243,8 @@ BEGIN
             WHEN l.restriction IS NOT NULL THEN l.restriction
             -- A fingerprint that was computed in SQL is about to be replaced. The final group may be held or muted.
             WHEN l.awaits_group AND p_policies IS NULL THEN 'awaits_group'
+            -- The run may send the letter again, and take back the recovery that it has used.
+            WHEN l.current_item_id IS NOT NULL AND deadletters_may_return(l.current_item_id) THEN 'in_run'
             -- A policy does not close a letter that an operator has released or reopened.
             WHEN is_exhausted AND l.is_released_or_reopened THEN 'exhausted'
             WHEN is_exhausted AND l.exhausted_action = 'give_up' THEN 'given_up'
@@ -252,6 +264,7 @@ BEGIN
             -- Nothing announces the end of these waits, so the scheduler checks again.
             WHEN decision IN ('awaits_build', 'awaits_letter_count')
                 THEN greatest(next_recovery_at, l.muted_until, p_now + interval '1 hour')
+            WHEN decision = 'in_run' THEN p_now + interval '1 minute'
             WHEN decision = 'awaits_group' THEN coalesce(next_recovery_at, p_now)
             END;
         -- A constraint rejects later times, so one letter with a bad timestamp would otherwise fail every scan.

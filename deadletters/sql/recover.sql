@@ -136,7 +136,8 @@ BEGIN
        SET recovery_status = {{RecoveryStatus.RECOVERING}}, recoveries_total = l.recoveries_total + 1,
            last_recovery_at = p_now,
            recovery_attempts = l.recovery_attempts
-                               + (p_kind = 'schedule' AND l.operator_disposition <> {{Disposition.RETRY_NOW}})::integer,
+                               + (p_kind = 'schedule' AND l.operator_disposition <> {{Disposition.RETRY_NOW}}
+                                  AND NOT deadletters_is_probe(e.item_id))::integer,
            next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]
@@ -179,8 +180,8 @@ END $$;
 -- p_requests: array of {dead_letter_id, item_id, cycle, row_version, include_held, confirmed_at} in stream order. Only
 --     the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
 --     when a user started the item's run.
--- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it.
---     A replay runs only on the build p_generation. For holds and mutes, see deadletters_get_rejection.
+-- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it or
+--     it is a probe. A replay runs only on the build p_generation. For holds and mutes, see deadletters_get_rejection.
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(

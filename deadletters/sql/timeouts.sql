@@ -50,7 +50,7 @@ BEGIN
     UPDATE wh_dead_letters l
        SET recovery_status = {{RecoveryStatus.PENDING}}, next_recovery_at = p_now + interval '30 minutes',
            recoveries_total = l.recoveries_total - 1,
-           recovery_attempts = greatest(l.recovery_attempts - (r.kind = 'schedule')::integer, 0),
+           recovery_attempts = greatest(l.recovery_attempts - (r.kind = 'schedule' AND NOT i.is_probe)::integer, 0),
            retried_on_generations = array_remove(l.retried_on_generations, r.generation),
            current_item_id = NULL, row_version = l.row_version + 1
       FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)

@@ -11,7 +11,7 @@ from deadletters.common.text import escape_controls, truncate
 from deadletters.core.labels import MAX_NAME, group_title
 from deadletters.filters.selection import get_scope_fingerprint
 from deadletters.models import FailureGroup, ItemState, RecoveryRun
-from deadletters.recovery import progress
+from deadletters.recovery import probes, progress
 from deadletters.recovery.queries.runs import describe_scope
 from deadletters.templatetags.deadletters import masked, shorten
 
@@ -81,3 +81,6 @@ def run_title(run: RecoveryRun, group: FailureGroup | None) -> str:
         elif fingerprint := get_scope_fingerprint(run.scope):
             title = title.replace(fingerprint, f"{fingerprint}, {quoted}")
     return escape_controls(truncate(title, MAX_NAME))
+
+
+register.filter("is_probing_disabled", probes.is_suspended)

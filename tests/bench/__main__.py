@@ -21,6 +21,7 @@ DEFAULT = {
     "busy_alert": "tests.bench.incidents.busy_alert",
     "mixed_types": "tests.bench.incidents.mixed_types",
     "shared_worker": "tests.bench.incidents.shared_worker",
+    "outage": "tests.bench.incidents.outage",
 }
 ON_REQUEST = {
     "idle_recycled": "tests.bench.incidents.idle_recycled",

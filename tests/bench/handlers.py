@@ -67,3 +67,8 @@ def time_out(message):
     work.noop(message.payload)
     time.sleep(30)
     raise TimeoutError("The dependency did not answer.")
+
+
+@handles("bench.call_dependency", max_attempts=2)
+def call_dependency(message):
+    work.call_dependency(message.payload)

@@ -8,10 +8,12 @@ from functools import partial
 from celery import current_app
 from django.core.management import call_command
 from django.db import transaction
+from django.db.models import Sum
 
-from deadletters.models import AlertKind, AlertRule
+from deadletters.models import AlertKind, AlertRule, DeadLetter, RecoveryRun, RecoveryStatus
 from queues import NewMessage, send, send_many
 from queues.conf import conf
+from queues.core.outcomes import Cause
 from tests.bench import tasks, work
 from tests.bench.harness import Bench, Sample
 from tests.bench.inbox import wait_until_ready
@@ -19,6 +21,7 @@ from tests.bench.statements import count_statements
 from tests.bench.workers import CELERY, Workers, celery_worker
 from tests.support.notifications import receive_webhooks
 from tests.support.rows import move_with_sql
+from tests.support.waiting import create_waiting_policy
 
 PROCESSES = 2
 ALERT_INTERVAL_SECONDS = 30
@@ -139,3 +142,29 @@ def shared_worker(bench: Bench) -> None:
     bench.report("wait", "s", [Sample(handled_at - sent_at)])
     ahead = sum(sent_at < mark.time < handled_at for mark in marks)
     bench.check("tasks that started first", ahead, at_most=PROCESSES * multiplier, unit="tasks")
+
+
+def outage(bench: Bench) -> None:
+    """A dependency of 250 messages and 250 Celery tasks is down for three minutes. Policies wait for it."""
+    count, seconds = bench.size(250), 180
+    queues = ",".join(["celery", *conf().get_celery_queues()])
+    with run_deployment("-Q", queues, DEADLETTERS_CAPTURE_CELERY="on") as workers:
+        create_waiting_policy(message_type="bench.*")
+        create_waiting_policy(message_type="bench.*", source="celery", cause=Cause.IMPORTED)
+        work.get_outage_path().touch()
+        for number in range(count):
+            send("bench.call_dependency", work.build_payload(number, mark=True))
+            tasks.call_dependency.apply_async([work.build_payload(count + number, mark=True)], queue="celery")
+            time.sleep(seconds / count)
+        work.get_outage_path().unlink()
+        returned_at = time.monotonic()
+        unrecovered = DeadLetter.objects.exclude(recovery_status=RecoveryStatus.RECOVERED)
+        workers.wait_until(lambda: len(work.read_marks()) >= 2 * count and not unrecovered.exists(), timeout=600)
+        delay = time.monotonic() - returned_at
+
+    if sorted(mark.number for mark in work.read_marks()) != list(range(2 * count)):
+        raise AssertionError("A message was lost or repeated.")
+    probes = RecoveryRun.objects.values("group_id").annotate(count=Sum("probe_count")).values_list("count", flat=True)
+    bench.report("letters", "letters", [Sample(DeadLetter.objects.count())])
+    bench.check("until all are recovered", delay, at_most=120, unit="s")
+    bench.check("most probes of a group", max(probes), at_most=15, unit="probes")

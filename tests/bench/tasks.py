@@ -28,6 +28,11 @@ def ordinary(payload):
     time.sleep(5)
 
 
+@shared_task(name="bench.call_dependency", acks_late=False)
+def call_dependency(payload):
+    work.call_dependency(payload)
+
+
 def mark_task(**_):
     work.noop(work.build_payload(0, mark=True))
 

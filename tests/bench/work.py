@@ -75,3 +75,14 @@ def write(payload: Payload) -> None:
 
     noop(payload)
     Effect.objects.create(number=payload["number"])
+
+
+def get_outage_path() -> Path:
+    """Return the file whose existence means that the dependency is down."""
+    return Path(os.environ["BENCH_DIR"]) / "outage"
+
+
+def call_dependency(payload: Payload) -> None:
+    if get_outage_path().exists():
+        raise ConnectionError("The dependency answered 503 Service Unavailable.")
+    noop(payload)

@@ -18,6 +18,7 @@ _PLAN_OPTIONS = (
     "stop_failures",
     "stop_share",
     "deadline_seconds",
+    "wait_seconds",
     "include_held",
     "skip_warned",
     "starts_at",
@@ -116,6 +117,11 @@ def add_plan_options(parser: ArgumentParser) -> None:
     )
     group.add_argument(
         "--deadline-seconds", type=int, help=f"timeout for each letter (default: {default.deadline_seconds:,})"
+    )
+    group.add_argument(
+        "--wait-seconds",
+        type=int,
+        help="time to wait for the error to clear, with one probe at a time (default: 0)",
     )
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")

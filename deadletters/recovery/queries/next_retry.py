@@ -43,6 +43,7 @@ _STATE_BY_DECISION = {
     Decision.REQUESTED: RetryState.DUE,
     Decision.AWAITS_BUILD: RetryState.AWAITS_BUILD,
     Decision.AWAITS_LETTER_COUNT: RetryState.AWAITS_LETTER_COUNT,
+    Decision.IN_RUN: RetryState.IN_RUN,
     Decision.HELD: RetryState.HELD,
     Decision.GROUP_HELD: RetryState.GROUP_HELD,
     Decision.GIVEN_UP: RetryState.GIVEN_UP,

@@ -4,18 +4,27 @@ import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db.models import Count, Exists, OuterRef, Q
+from django.db.models import Count, Exists, F, OuterRef, Q
 from django.utils import timezone, translation
 
 from deadletters.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, parse_scope
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries import listing
-from deadletters.models import DeadLetter, FailureGroup, GroupAlias, ItemState, RecoveryItem, RecoveryRun
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    GroupAlias,
+    GroupFingerprint,
+    ItemState,
+    RecoveryItem,
+    RecoveryRun,
+)
 from deadletters.models.reasons import ItemReason, format_reason
 from deadletters.recovery.plan import Plan
 from queues.core.redaction import mask_text
@@ -25,6 +34,8 @@ MAX_REASONS = 50
 MAX_ERRORS = 10
 ERROR_SAMPLE_SIZE = 1_000
 MAX_GROUP_RUNS = 20
+MAX_WAITING_RUNS = 3
+ENDED_WAIT_AGE = timedelta(days=1)
 MAX_SCANNED_ITEMS = 2_000
 """Items scanned for a group's letters in a run that covers several groups."""
 
@@ -123,6 +134,24 @@ def list_group_runs(group_id: UUID) -> Sequence[RunRow]:
     runs: Sequence[Any] = list(RecoveryRun.objects.raw(_GROUP_RUNS_SQL, params))
     zeros = dict.fromkeys(ItemState.values, 0)
     return [RunRow(run=run, totals=zeros | json.loads(run.counts_json or "{}")) for run in runs]
+
+
+def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequence[RunRow]:
+    """Return a group's runs that wait for their canary, or did so recently. Unfinished ones come first."""
+    fingerprints = GroupFingerprint.objects.filter(group=group_id).values("fingerprint")[: lookup.MAX_FINGERPRINTS]
+    runs = RecoveryRun.objects.filter(
+        Q(group_id=group_id)
+        | Q(group_id__in=GroupAlias.objects.filter(group=group_id).values("alias"))
+        | Q(fingerprints__overlap=fingerprints),
+        Q(finished_at=None) | Q(finished_at__gt=now - ENDED_WAIT_AGE),
+        wait_ends_at__isnull=False,
+    )
+    if source:
+        runs = runs.filter(sources__contains=[source])
+    runs = runs.defer("fingerprints", "patch").order_by(F("finished_at").desc(nulls_first=True), "-created_at")
+    newest = list(runs[:MAX_WAITING_RUNS])
+    totals = count_items_by_run([run.pk for run in newest]) if newest else {}
+    return [RunRow(run=run, totals=totals[run.pk]) for run in newest]
 
 
 def get_run(run_id: UUID) -> RecoveryRun:

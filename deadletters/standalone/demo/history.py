@@ -27,6 +27,7 @@ from deadletters.models import (
     Note,
     OperatorAction,
     RecoveryItem,
+    RecoveryPolicy,
     RecoveryRun,
     RecoveryStatus,
     RunKind,
@@ -36,6 +37,7 @@ from deadletters.parsing.fingerprints import compute_fingerprint
 from deadletters.recovery.plan import Plan
 from deadletters.standalone.demo.handlers.common import get_stream
 from deadletters.standalone.demo.orders import build_order
+from deadletters.standalone.demo.tasks import award_loyalty_points
 from queues import attribution, send, testing
 from queues.conf import classifiers, conf
 from queues.core.outcomes import Cause, ErrorAction, FailureReason, OutcomeKind, classify_error
@@ -163,6 +165,13 @@ def create_history() -> int:
             build=build,
             defaults={"first_seen_at": now - age, "last_seen_at": now - age, "replay_ended_at": now - age},
         )
+
+    RecoveryPolicy.objects.get_or_create(
+        source="celery",
+        message_type=award_loyalty_points.name,
+        cause=Cause.IMPORTED,
+        defaults={"name": "loyalty service outages", "waits_for_canary": True, "max_recoveries": 3},
+    )
 
     random = Random(1)  # noqa: S311 - sample data
     for incident in INCIDENTS:

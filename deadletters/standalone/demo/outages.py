@@ -1,4 +1,4 @@
-"""Time-based failures: one-minute service outages, and a bug in every second release.
+"""Time-based failures: service outages, and a bug in every second release.
 
 Recovery fails while the problem lasts and succeeds afterwards.
 """
@@ -6,8 +6,8 @@ Recovery fails while the problem lasts and succeeds afterwards.
 import time
 
 OUTAGE_EVERY_MINUTES = 6
-OUTAGES = {"loyalty service": 1, "warehouse north": 2, "fraud model": 4}
-"""The minute of each period during which a service is down."""
+OUTAGES = {"loyalty service": range(3), "warehouse north": range(2, 3), "fraud model": range(4, 5)}
+"""The minutes of each period during which a service is down. A policy waits for the loyalty service to return."""
 
 RELEASE_MINUTES = 4
 FIRST_RELEASE = "2026.11"
@@ -16,7 +16,7 @@ FIRST_RELEASE = "2026.11"
 def is_down(upstream: str, now: float | None = None) -> bool:
     """Return True if the service is down at `now` (Unix time, by default the current time)."""
     minute = int(_now(now) // 60)
-    return minute % OUTAGE_EVERY_MINUTES == OUTAGES[upstream]
+    return minute % OUTAGE_EVERY_MINUTES in OUTAGES[upstream]
 
 
 def get_release(now: float | None = None) -> tuple[str, bool]:

@@ -25,7 +25,7 @@ from deadletters.letters.queries import timeline
 from deadletters.letters.queries.rows import with_subjects
 from deadletters.letters.services.notes import select_group_letters
 from deadletters.models import FailureGroup, GroupState
-from deadletters.recovery.queries.runs import list_group_runs
+from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
@@ -170,6 +170,7 @@ def _get_header_context(
         "source": source_filter.source,
         "action": add_source(reverse("deadletters:group_triage", args=[group.pk]), source_filter),
         "now": now,
+        "waiting_runs": list_waiting_runs(group.pk, source_filter.source_table, now),
         "limited_decisions": [(label, sources) for label, sources in decisions if sources],
     }
 

@@ -1,5 +1,6 @@
 """Forms that start a recovery run and set its patch."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -8,8 +9,9 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.parsing.patches import Patch
-from deadletters.recovery import plan
+from deadletters.recovery import plan, probes
 from deadletters.recovery.plan import Plan
+from deadletters.recovery.progress import format_duration
 from deadletters.web.common.forms import VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
@@ -20,11 +22,17 @@ PRESETS = {
     "careful": Plan(canary=1, ramp=2, rate=5, in_flight=50, stop_failures=3, stop_share=0.1),
     "fast": Plan(ramp=0, in_flight=10_000),
 }
-PRESET_LABELS = {"standard": _("Standard"), "careful": _("Careful"), "fast": _("Fast")}
+PRESET_LABELS = {
+    "standard": _("Standard"),
+    "careful": _("Careful"),
+    "fast": _("Fast"),
+    "wait": _("When the error clears"),
+}
 PRESET_DESCRIPTIONS = {
     "standard": _("Try 5 letters first, then send more as they succeed. Stop if too many fail."),
     "careful": _("Try 1 letter first, then send at most 5 per second. Stop sooner if letters fail."),
     "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
+    "wait": _("Try 1 letter at a time, for up to %(duration)s. When one succeeds, continue at the standard pace."),
 }
 
 
@@ -88,17 +96,25 @@ class StartForm(VersionedActionForm):
 
     ADVANCED = ("canary", "ramp", "rate", "in_flight", "stop_failures", "stop_percent", "deadline_minutes", "starts_at")
 
-    def __init__(self, *args: Any, letter_count: int, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, letter_count: int, sources: Sequence[str], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.wait_refusal = probes.explain_refusal(sources)
         self.fields["count"].initial = letter_count
         if letter_count > TYPE_COUNT_ABOVE:
             label = _("Type %(count)s to confirm the number of letters") % {"count": letter_count}
             self.fields["count"] = forms.IntegerField(label=label)
 
     @property
-    def presets(self) -> list[tuple[Any, Any]]:
+    def presets(self) -> list[tuple[Any, str]]:
         """(radio button, description) for each preset."""
-        return [(radio, PRESET_DESCRIPTIONS[radio.data["value"]]) for radio in self["preset"]]
+        values = {"duration": format_duration(Plan.for_waiting().wait_seconds)}
+        presets = []
+        for radio in self["preset"]:
+            description = PRESET_DESCRIPTIONS[radio.data["value"]] % values
+            if radio.data["value"] == "wait" and self.wait_refusal:
+                radio.data["attrs"]["disabled"], description = True, self.wait_refusal
+            presets.append((radio, description))
+        return presets
 
     @property
     def advanced_fields(self) -> list[forms.BoundField]:
@@ -118,7 +134,7 @@ class StartForm(VersionedActionForm):
             overrides["stop_share"] = overrides.pop("stop_percent") / 100
         if "deadline_minutes" in overrides:
             overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
-        preset = PRESETS[self.cleaned_data["preset"] or "standard"]
+        preset = (PRESETS | {"wait": Plan.for_waiting()})[self.cleaned_data["preset"] or "standard"]
         choices = {name: self.cleaned_data[name] for name in ("include_held", "skip_warned")}
         return replace(preset, **choices, **overrides)
 

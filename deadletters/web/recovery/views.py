@@ -123,7 +123,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
     run = get_object_or_404(RecoveryRun, pk=run_id)
     if not run.awaits_start:
         return _render_state_conflict(request, run)
-    form = StartForm(request.POST, letter_count=runs.count_waiting(run_id))
+    form = StartForm(request.POST, letter_count=runs.count_waiting(run_id), sources=run.sources or ())
     if form.is_valid():
         try:
             services.start(
@@ -236,7 +236,9 @@ def _render_run(
         return render(request, "deadletters/recovery/detail.html", context, status=status)
 
     waiting = context["progress"].waiting
-    context["form"] = form or StartForm(initial={"row_version": run.row_version}, letter_count=waiting)
+    context["form"] = form or StartForm(
+        initial={"row_version": run.row_version}, letter_count=waiting, sources=run.sources or ()
+    )
     if with_preview or waiting <= MAX_INLINE_PREVIEW:
         context |= _get_preview(run)
     if run.patch:

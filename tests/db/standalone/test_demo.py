@@ -22,8 +22,8 @@ from tests.support.tiers import slow_after
 pytestmark = pytest.mark.django_db
 
 SOURCES = ("wh_inbox", "wh_outbox", "wh_perspective_events")
-NO_OUTAGE = 0.0
-WAREHOUSE_OUTAGE = outages.OUTAGES["warehouse north"] * 60.0
+NO_OUTAGE = 3 * 60.0
+WAREHOUSE_OUTAGE = outages.OUTAGES["warehouse north"].start * 60.0
 BUGGY_RELEASE = outages.RELEASE_MINUTES * 60.0 + 60 * 1
 
 
@@ -187,7 +187,7 @@ def test_order_is_marked_failed_until_payment_succeeds():
 def test_plain_celery_task_fails_only_during_its_outage(set_time: Callable[[float], None]) -> None:
     task = award_loyalty_points.s("42", customer="ada", points=7)
 
-    set_time(outages.OUTAGES["loyalty service"] * 60.0)
+    set_time(outages.OUTAGES["loyalty service"].start * 60.0)
     assert attribution(task.apply().result).ids("order") == ("42",)
 
     set_time(NO_OUTAGE)

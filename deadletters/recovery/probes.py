@@ -1,0 +1,187 @@
+"""Let a run wait for its canary: send one letter (a *probe*) at a time until one succeeds.
+
+A run waits if its plan has `wait_seconds`. It starts by waiting, continues as a normal run after a probe has succeeded,
+and waits again if the error returns. The caller of each function that takes a run has locked it.
+"""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+import structlog
+from django.db.models import Exists, F, OuterRef
+from django.db.models.functions import Now
+from django.utils.translation import gettext as _
+
+from deadletters.audit.log import Actor, record
+from deadletters.connectors.registry import load_all_connectors
+from deadletters.core.db import fetch_all
+from deadletters.core.rights import describe_sources
+from deadletters.core.schedule import is_recovery_enabled
+from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.models.reasons import ItemReason, StopReason
+from deadletters.recovery import patching, store
+from deadletters.recovery.plan import Plan
+from deadletters.recovery.window import ItemCounts
+from queues import wakeups
+from queues.core.sources import BROKER, INBOX, PERSPECTIVES
+from queues.store.controls import database_now
+
+log = structlog.get_logger(__name__)
+
+MIN_INTERVAL = timedelta(seconds=15)
+MAX_INTERVAL = timedelta(minutes=10)
+"""Also the longest timeout of a probe, so that a lost probe delays the next no more than a failed one does."""
+MAX_CANDIDATES = 20
+"""Items that one step tries to send, if they turn out to be held or changed."""
+ACTOR = Actor(name="schedule")
+FAILED_WAITS = (StopReason.ERROR_DID_NOT_CLEAR, StopReason.NO_PROBE_SENT, StopReason.NO_RECEIPTS)
+
+
+def get_interval(waited: timedelta) -> timedelta:
+    """Return the time from one probe to the next: a quarter of the wait so far, within the limits."""
+    return min(max(waited / 4, MIN_INTERVAL), MAX_INTERVAL)
+
+
+def find_unconfirmed_sources(sources: Iterable[str]) -> list[str]:
+    """Return those of the sources that cannot be probed, because nothing confirms that a recovery has succeeded."""
+    confirmed = {name for name, connector in load_all_connectors().items() if connector.sends_receipts}
+    return sorted(set(sources) - confirmed - {INBOX, BROKER, PERSPECTIVES})
+
+
+def explain_refusal(sources: Iterable[str]) -> str:
+    """Return why the letters of these sources cannot wait for a canary, translated, or "" if they can."""
+    if unconfirmed := find_unconfirmed_sources(sources):
+        message = _("Cannot wait for the error to clear, because no receipt would confirm a success in %(sources)s.")
+        return message % {"sources": describe_sources(unconfirmed)}
+    return ""
+
+
+def begin_wait(run: RecoveryRun, plan: Plan) -> None:
+    """Make a run wait. Its first wait sets the deadline for all, and starts with a probe."""
+    now = database_now()
+    is_first = run.wait_ends_at is None
+    store.update_run(
+        run.pk,
+        has_passed_canary=True,  # The probes take the place of the canary.
+        wait_ends_at=run.wait_ends_at or now + timedelta(seconds=plan.wait_seconds),
+        waiting_since=now,
+        next_probe_at=now if is_first else now + MIN_INTERVAL,
+        last_probe_id=None,
+        cleared_at=None,
+    )
+    _record(run, "run_wait" if is_first else "run_wait_again")
+
+
+def step(run: RecoveryRun, plan: Plan) -> bool:
+    """Take the next step of a run that is waiting. Return False if there is nothing to do yet."""
+    assert run.wait_ends_at
+    assert run.next_probe_at
+    now = database_now()
+    # Read these first. A letter that fails in between then counts as in flight, or as waiting, but never as neither.
+    in_flight = set(run.items.filter(state=ItemState.SENT).values_list("is_probe", flat=True).distinct())
+    store.withdraw_blocked_items(run.pk)
+    return_failed_items(run, sent_before=now)
+
+    if run.items.filter(state=ItemState.RECOVERED, is_probe=True, sent_at__gte=run.waiting_since).exists():
+        _end_wait(run, cleared_at=now)
+        _record(run, "run_continue", probes=run.probe_count)
+        return True
+    if True in in_flight or now < min(run.next_probe_at, run.wait_ends_at):
+        return False
+    if not run.items.filter(state=ItemState.WAITING).exists():
+        if not in_flight:
+            _end_wait(run, cleared_at=None)  # The run then finishes.
+        return not in_flight
+    if unconfirmed := find_unconfirmed_sources(run.sources or ()):  # The settings have changed since the start.
+        _stop(run, StopReason.NO_RECEIPTS, source=unconfirmed[0])
+    elif now >= run.wait_ends_at:
+        _stop(run, StopReason.ERROR_DID_NOT_CLEAR if run.probe_count else StopReason.NO_PROBE_SENT)
+    else:
+        return not is_suspended(run) and _send_probe(run, plan, now)
+    return True
+
+
+def is_suspended(run: RecoveryRun) -> bool:
+    """Return True if a policy started the run, and the recovery schedule has been disabled since."""
+    return run.kind == RunKind.SCHEDULE and not is_recovery_enabled()
+
+
+def has_error_returned(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+    """Return True if letters that failed with their old error reach the failure limit of a run that can wait.
+
+    The limit is also applied to the latest outcomes alone. Otherwise the successes of a long run would hide the error.
+    """
+    if not (run.wait_ends_at and plan.stop_failures and counts.failed >= plan.stop_failures):
+        return False
+    outcomes = run.items.filter(sent_at__gte=run.restarted_at, ended_at__isnull=False).exclude(state=ItemState.SKIPPED)
+    size = min(round(plan.stop_failures / plan.stop_share), counts.completed)
+    latest = list(outcomes.order_by("-ended_at").values_list("state", flat=True)[:size])
+    if latest.count(ItemState.FAILED_AGAIN) >= plan.stop_failures:
+        return True
+    would_stop = plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=False)
+    return would_stop and 2 * outcomes.filter(state=ItemState.FAILED_AGAIN).count() > counts.failed
+
+
+def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
+    """Make the items that the outage has failed wait again, and return their number. See `sql/probes.sql`."""
+    return int(fetch_all("SELECT deadletters_return_failed_items(%s, %s)", [run.pk, sent_before])[0][0])
+
+
+def hold_unsent_letters(run: RecoveryRun) -> int:
+    """Hold a batch of the letters that a policy's run has waited for in vain, and return their number.
+
+    Probes use no recoveries, so the policy would otherwise start the same wait again.
+    """
+    if run.kind != RunKind.SCHEDULE or run.stop_reason not in FAILED_WAITS:
+        return 0
+    item_ids = list(run.items.filter(state=ItemState.WAITING).values_list("pk", flat=True)[: store.SKIP_BATCH_SIZE])
+    items = run.items.filter(pk__in=item_ids)
+    letters = DeadLetter.objects.filter(pk__in=items.values("dead_letter_id"), recovery_status=RecoveryStatus.PENDING)
+    # A letter that an operator has changed since it joined the run follows that decision.
+    unchanged = letters.filter(Exists(items.filter(dead_letter_id=OuterRef("pk"), row_version=OuterRef("row_version"))))
+    DeadLetter.objects.filter(pk__in=list(unchanged.locked().values_list("pk", flat=True))).update(
+        recovery_status=RecoveryStatus.HELD, next_recovery_at=None, row_version=F("row_version") + 1
+    )
+    return items.update(state=ItemState.SKIPPED, reason=ItemReason.HELD_AFTER_WAIT, ended_at=Now())
+
+
+def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
+    assert run.waiting_since
+    plan = replace(plan, deadline_seconds=min(plan.deadline_seconds, int(MAX_INTERVAL.total_seconds())))
+    next_probe_at = now + get_interval(now - run.waiting_since)
+    candidates = fetch_all("SELECT deadletters_find_probes(%s, %s)", [run.pk, MAX_CANDIDATES])
+    if not candidates:  # Every letter is behind one that is not in this run, and may yet be recovered.
+        store.update_run(run.pk, next_probe_at=next_probe_at)
+        return False
+    for (item_id,) in candidates:
+        item = run.items.filter(pk=item_id)
+        item.update(is_canary=True, is_probe=True)
+        send_batch = patching.send_batch if run.patch else store.send_batch
+        sent_by_source, skipped = send_batch(run, plan, [item_id])
+        if sent_by_source:
+            count = F("probe_count") + 1
+            store.update_run(run.pk, next_probe_at=next_probe_at, last_probe_id=item_id, probe_count=count)
+            for source in sent_by_source:
+                wakeups.wake(source)
+            return True
+        item.update(is_canary=False, is_probe=False)
+        if not skipped:
+            return False
+    store.skip_rejected_items(run.pk, plan)  # Probably the whole group has been held or muted.
+    return True
+
+
+def _end_wait(run: RecoveryRun, *, cleared_at: datetime | None) -> None:
+    store.update_run(run.pk, waiting_since=None, next_probe_at=None, cleared_at=cleared_at)
+    store.restart_window(run.pk)
+
+
+def _stop(run: RecoveryRun, reason: StopReason, **params: object) -> None:
+    store.set_stop_reason(run.pk, reason, probes=run.probe_count, **params)
+    _record(run, "run_wait_failed", probes=run.probe_count)
+
+
+def _record(run: RecoveryRun, action: str, **values: object) -> None:
+    record(actor=ACTOR, action=action, run_id=run.pk, group_id=run.group_id, after=values or None)
+    log.info(action, run_id=str(run.pk), **values)
