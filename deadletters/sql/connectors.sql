@@ -70,6 +70,7 @@ CREATE FUNCTION deadletters_import(
     p_connector text, p_messages jsonb, p_bodies bytea[], p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
+    v_due_times jsonb := deadletters_get_first_due_times(p_connector, p_messages, p_now, 'imported');
     v_failures jsonb;
 BEGIN
     -- RabbitMQ repeats the time of the first failure, which says nothing about the order of this one.
@@ -110,11 +111,8 @@ BEGIN
                jsonb_build_object('event_data', m.event_data::jsonb), m.metadata, m.body, octet_length(m.body),
                m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
                m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
-               m.fingerprint, m.fingerprint_version, policy.due_at
+               m.fingerprint, m.fingerprint_version, (v_due_times ->> m.dead_letter_id::text)::timestamptz
           FROM messages m
-          -- With this time in place, deadletters_apply_policies does not have to write most letters a second time.
-          LEFT JOIN LATERAL deadletters_evaluate_policy(
-               m.dead_letter_id, p_connector, m.message_type, 'imported', m.failure_reason, 0, p_now) policy ON true
          WHERE m.is_new
     ), reopened AS (
         UPDATE wh_dead_letters l
@@ -144,9 +142,15 @@ BEGIN
         RETURNING l.dead_letter_id, m.is_new, m.failure_detail, m.import_key, m.token_cycle, m.item_id, m.recovered_number
     )
     SELECT jsonb_agg(f) INTO v_failures
-      FROM (SELECT * FROM reopened
+      FROM (SELECT *, NULL::text AS message_type, NULL::integer AS failure_reason, NULL::text AS fingerprint,
+                   NULL::smallint AS fingerprint_version
+              FROM reopened
             UNION ALL
-            SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL FROM messages WHERE is_new) f;
+            SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL, message_type, failure_reason,
+                   -- A letter that has warnings or no destination needs its own decision.
+                   CASE WHEN destination IS NOT NULL AND coalesce(origin -> 'warnings', '[]') = '[]' THEN fingerprint END,
+                   fingerprint_version
+              FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
 END $$;
 

@@ -74,6 +74,7 @@ END $$;
 -- p_letters: the result of deadletters_lock_letters_{{work}}. The result has these keys in addition:
 --     is_new: the letter does not exist yet.
 --     item_id: the run item that sent the message, if any.
+--     message_type: the letter's.
 CREATE FUNCTION deadletters_complete_moves_{{work}}(p_moves jsonb, p_message_ids uuid[], p_letters uuid[]) RETURNS jsonb
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
@@ -84,7 +85,7 @@ BEGIN
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
                     ELSE m.error_text END AS error_text,
                coalesce(m.failure_detail, CASE WHEN m.include_stored_error THEN w.failure_detail END) AS failure_detail,
-               w.recovery_item_id AS item_id, existing.id IS NULL AS is_new,
+               w.recovery_item_id AS item_id, existing.id IS NULL AS is_new, w.letter_type AS message_type,
                coalesce(existing.id, w.dead_letter_id,
                         CASE WHEN m.dead_letter_id <> ALL (p_letters) THEN m.dead_letter_id END,
                         gen_random_uuid()) AS dead_letter_id
@@ -92,7 +93,9 @@ BEGIN
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
                include_stored_error boolean)
-         CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) w
+         CROSS JOIN LATERAL (
+               SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
+                WHERE g.{{id}} = m.source_id LIMIT 1) w
          CROSS JOIN LATERAL (
                SELECT CASE WHEN w.dead_letter_id = ANY (p_letters) THEN w.dead_letter_id
                            WHEN cardinality(p_letters) > 0
@@ -106,6 +109,8 @@ END $$;
 CREATE FUNCTION deadletters_create_letters_{{work}}(
     p_moves jsonb, p_instance_id uuid, p_generation text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_due_times jsonb := deadletters_get_first_due_times('{{work}}', p_moves, p_now);
 BEGIN
     INSERT INTO wh_dead_letters (
            dead_letter_id, source_table, source_id, stream_id, message_type, destination, perspective_name,
@@ -117,14 +122,11 @@ BEGIN
            {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes, {{snapshot}}, g.cycle, g.delays,
            m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail, m.cause, m.attempts,
            m.fingerprint, m.fingerprint_version, p_now, p_now, p_instance_id,
-           p_generation, policy.due_at
+           p_generation, (v_due_times ->> m.dead_letter_id::text)::timestamptz
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, is_new boolean, source_id uuid, failure_reason integer, error_text text,
            failure_detail jsonb, cause text, attempts integer, fingerprint text, fingerprint_version smallint)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
-      -- With this time in place, deadletters_apply_policies does not have to write most letters a second time.
-      LEFT JOIN LATERAL deadletters_evaluate_policy(
-           m.dead_letter_id, '{{work}}', {{message_type}}, m.cause, m.failure_reason, 0, p_now) policy ON true
      WHERE m.is_new;
 END $$;
 

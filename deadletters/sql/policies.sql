@@ -103,26 +103,33 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT p_policy_source = '' OR p_policy_source = CASE p_source WHEN 'broker' THEN 'wh_inbox' ELSE p_source END
 $$;
 
+-- Returns the end of a cooldown, which is scaled to 50-100% by the random end of the letter's id. Every call therefore
+-- computes the same time.
+CREATE FUNCTION deadletters_get_due_at(p_letter uuid, p_failed_at timestamptz, p_cooldown_seconds float8)
+RETURNS timestamptz LANGUAGE sql STABLE AS $$
+    SELECT p_failed_at + p_cooldown_seconds
+           * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33) * interval '1 second'
+$$;
+
 -- Returns a letter's policy and what that policy alone asks for, or no row if no policy matches. Takes no locks.
 --
 -- Of the matching policies, the most specific applies: by message type, then source, then cause, then reason. An
 -- automatic policy overrides a manual one only from within its source and pattern, so that "shop.*" does not opt in
 -- what "*.charge" has opted out. A missing cause is inferred from the reason.
 --
--- The cooldown doubles with each of the p_attempts earlier recoveries, up to one day. It is then scaled to 50-100% by
--- the random end of the letter's id, so that every call computes the same time. A policy that waits for a canary has
--- probes instead of a cooldown.
+-- The cooldown doubles with each of the p_attempts earlier recoveries, up to one day. A policy that waits for a canary
+-- has probes instead of a cooldown.
 --
 -- p_policies: rows to use instead of those in deadletters_recovery_policies, as a JSON array.
 -- is_opted_out: the policy is manual, and names a source or a message type.
 -- max_recoveries: NULL if the policy is manual.
--- due_at: when the cooldown ends, or NULL if the policy is manual or the recoveries are exhausted.
+-- cooldown_seconds, due_at: the cooldown and its end, or NULL if the policy is manual or the recoveries are exhausted.
 CREATE FUNCTION deadletters_evaluate_policy(
     p_letter uuid, p_source text, p_type text, p_cause text, p_reason integer, p_attempts integer,
     p_failed_at timestamptz, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (
     policy_id bigint, is_automatic boolean, is_opted_out boolean, max_recoveries integer, exhausted_action text,
-    due_at timestamptz
+    cooldown_seconds float8, due_at timestamptz
 ) LANGUAGE sql STABLE AS $$
     WITH matches AS MATERIALIZED (
         SELECT * FROM (SELECT * FROM deadletters_recovery_policies WHERE p_policies IS NULL
@@ -136,11 +143,7 @@ CREATE FUNCTION deadletters_evaluate_policy(
     )
     SELECT p.id, p.is_automatic, NOT p.is_automatic AND (p.source <> '' OR p.message_type <> ''),
            CASE WHEN p.is_automatic THEN p.max_recoveries END, p.exhausted_action,
-           CASE WHEN p.is_automatic AND p_attempts < p.max_recoveries AND p.waits_for_canary THEN p_failed_at
-                WHEN p.is_automatic AND p_attempts < p.max_recoveries
-                THEN p_failed_at + least(p.cooldown_seconds * 2::float8 ^ least(p_attempts, 60), 86400)
-                     * (0.5 + ('x' || right(p_letter::text, 8))::bit(32)::bigint / 2::float8 ^ 33) * interval '1 second'
-           END
+           cooldown.seconds, deadletters_get_due_at(p_letter, p_failed_at, cooldown.seconds)
       FROM (SELECT * FROM matches p
              WHERE NOT p.is_automatic OR NOT EXISTS (
                    -- A pattern lies within another if, read as a type, it matches the other.
@@ -150,7 +153,33 @@ CREATE FUNCTION deadletters_evaluate_policy(
              ORDER BY length(replace(p.message_type, '*', '')) DESC, p.message_type <> p_type, p.source = '',
                       p.cause = '', p.failure_reason IS NULL, p.is_automatic, p.id
              LIMIT 1) p
+     CROSS JOIN LATERAL (
+           SELECT CASE WHEN NOT p.is_automatic OR p_attempts >= p.max_recoveries THEN NULL
+                       WHEN p.waits_for_canary THEN 0
+                       ELSE least(p.cooldown_seconds * 2::float8 ^ least(p_attempts, 60), 86400)
+                  END AS seconds) cooldown
 $$;
+
+-- Returns {letter id: due_at} for the new letters of a batch, evaluating the policies once for each kind of failure.
+-- With these times in place, deadletters_apply_policies does not have to write most letters a second time.
+--
+-- p_letters: array of {dead_letter_id, is_new, message_type, cause, failure_reason}.
+-- p_cause: the cause of all the letters, instead of their own. Takes no locks.
+CREATE FUNCTION deadletters_get_first_due_times(p_source text, p_letters jsonb, p_now timestamptz, p_cause text DEFAULT NULL)
+RETURNS jsonb LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN (
+        SELECT jsonb_object_agg(letter.id, deadletters_get_due_at(letter.id, p_now, p.cooldown_seconds))
+          FROM (SELECT l.message_type, l.cause, l.failure_reason, array_agg(l.dead_letter_id) AS ids
+                  FROM jsonb_to_recordset(p_letters) AS l(
+                       dead_letter_id uuid, is_new boolean, message_type text, cause text, failure_reason integer)
+                 WHERE l.is_new GROUP BY 1, 2, 3) kind
+         CROSS JOIN LATERAL (
+               SELECT p.cooldown_seconds FROM deadletters_evaluate_policy(
+                      NULL, p_source, kind.message_type, coalesce(p_cause, kind.cause), kind.failure_reason, 0, NULL) p
+                WHERE p.cooldown_seconds IS NOT NULL LIMIT 1) p
+         CROSS JOIN LATERAL unnest(kind.ids) AS letter(id));
+END $$;
 
 -- Returns true if the policies let a letter be sent without an operator: its policy is automatic, or it had no handler
 -- and has not been opted out. Cooldowns, limits and deadletters_get_restriction are not checked. Takes no locks.

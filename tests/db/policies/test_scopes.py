@@ -6,6 +6,7 @@ from uuid import uuid4
 import pytest
 
 from deadletters.connectors.remote.services import add_source, remove_source
+from deadletters.connectors.storage import store_messages
 from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, OperatorAction, RecoveryPolicy, RecoveryStatus
 from deadletters.parsing import fingerprints
@@ -13,7 +14,7 @@ from deadletters.policies import apply
 from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.simulate import Effect, PolicyChange, apply_change, simulate
 from queues.core.outcomes import FailureReason
-from tests.support.connectors import MemoryConnector
+from tests.support.connectors import MemoryConnector, build_message
 from tests.support.factories import NOON, create_letter
 from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
@@ -156,6 +157,19 @@ def test_types_that_fail_in_one_batch_with_one_error_follow_their_own_policies()
         "sms.send": (RecoveryStatus.HELD, False),
         "billing.charge": (RecoveryStatus.PENDING, False),
     }
+
+
+def test_letters_that_are_imported_together_get_their_own_decisions():
+    opt_in("mail.*", cause="imported")
+    opt_in("sms.*", cause="imported", max_recoveries=0)
+    variants = [{}, {}, {"warnings": ["Read this."]}, {"destination": None}, {"type": "sms.send"}, {"type": "other"}]
+    messages = [build_message(**{"identity": str(uuid4()), "type": "mail.send", **fields}) for fields in variants]
+
+    stored = store_messages(MemoryConnector("shop"), messages)
+
+    letters = [DeadLetter.objects.get(pk=message.dead_letter_id) for message in stored]
+    assert [bool(letter.next_recovery_at) for letter in letters] == [True, True, False, False, False, False]
+    assert [letter for letter in letters if letter.recovery_status == RecoveryStatus.HELD] == [letters[4]]
 
 
 def test_changing_a_scope_updates_the_letters_of_the_old_and_the_new_one():
