@@ -18,7 +18,7 @@ from deadletters.admin.forms import OptimisticLockForm, get_source_choices
 from deadletters.core import permissions
 from deadletters.core.exceptions import add_service_error
 from deadletters.core.rights import describe_sources
-from deadletters.models import DeadLetter, LegalHold, RecoveryPolicy
+from deadletters.models import DeadLetter, ExhaustedAction, LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from deadletters.recovery import probes
@@ -96,7 +96,7 @@ class PolicyForm(OptimisticLockForm):
         }
         help_texts = {
             "message_type": (
-                "A type or a task name, in which * matches any text, such as mail.*. Case matters. Leave empty for all"
+                "A type or a task name, or a pattern such as “mail.*”. Case matters. Leave empty for all"
                 " types. The most specific policy applies: by message type, then source, then cause, then reason."
             ),
             "cause": "Why the message was dead-lettered. A manual policy can leave it empty to match any cause.",
@@ -141,8 +141,9 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         return [obj.source] if obj.source else None
 
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
-        # With the column's default of 0, a policy that is meant to opt in would hold its letters.
-        return {"max_recoveries": 3, **super().get_changeform_initial_data(request)}
+        # A manual policy ignores these fields, so they should not have to be filled in.
+        initial = {"max_recoveries": 3, "cooldown_seconds": 3600, "exhausted_action": ExhaustedAction.HOLD}
+        return {**initial, **super().get_changeform_initial_data(request)}
 
     def apply_side_effects(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
         change = PolicyChange(before=before, after=after)

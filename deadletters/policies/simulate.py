@@ -17,7 +17,8 @@ from deadletters.policies.queries import PolicyScope, ScanCursor
 from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0
-BATCH_ROWS = 5_000
+BATCH_ROWS = 500
+"""A batch must fit into `SIMULATE_SECONDS` even with hundreds of policies, or nothing is counted."""
 MAX_COUNTED = 10_000
 """A simulation stops after finding this many affected letters."""
 SAMPLE_SIZE = 5
