@@ -17,6 +17,7 @@ from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search
 from deadletters.letters.services import retention
 from deadletters.models import (
+    ConnectorState,
     DeadLetter,
     FailureGroup,
     GroupDelta,
@@ -115,7 +116,10 @@ def import_letters(connector: Connector) -> bool:
     try:
         return importer.run_import(connector, seconds=IMPORT_INTERVAL_SECONDS).has_more
     except importer.ImportRunning:
-        return False
+        # The other import may have been killed, so only its progress counts as a success.
+        if ConnectorState.objects.filter(name=connector.name, last_import_at__gt=Now() - importer.LEASE).exists():
+            return False
+        raise periodic.Skipped from None
 
 
 def roll_up_counts() -> None:

@@ -38,6 +38,10 @@ MAX_INTERRUPTIONS = 2
 MAX_ERROR_LENGTH = 1_000
 
 
+class Skipped(Exception):
+    """The work has done nothing this time, which is neither a success nor a failure."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Work:
     """A piece of periodic work. It must be safe to repeat and to interrupt.
@@ -291,6 +295,9 @@ def _run(state: State) -> str | None:
     error, has_more = "", False
     try:
         has_more = work.function() is True
+    except Skipped:
+        leased.update(due_at=next_at, lease_expiry=None)
+        return None
     except BaseException as exception:  # A connector may raise SystemExit.
         error = _report(work.name, exception)
     finally:

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
@@ -64,7 +65,7 @@ ENTRIES: list[Entry] = []
 
 @dataclass(frozen=True, kw_only=True)
 class Timetable:
-    """The schedules on which beat sends a task. There is none if its entry is disabled, expired or deleted."""
+    """The schedules on which beat sends a task. There is none if its entry is disabled, expired, invalid or deleted."""
 
     schedules: Sequence[BaseSchedule]
 
@@ -101,7 +102,13 @@ def get_timetable(entry: Entry) -> Timetable:
     # The database scheduler copies `beat_schedule` to the rows. Other schedulers never run a row.
     if override and active and not any(row.last_run_at for row in active):
         return Timetable(schedules=configured)
-    return Timetable(schedules=[row.schedule for row in active])
+    usable = []
+    for row in active:
+        # Beat cannot send a row whose crontab is invalid or never matches either. It must not stop the other work.
+        with suppress(ValueError, RuntimeError, AttributeError, schedules.ParseException):
+            row.schedule.remaining_estimate(timezone.now())
+            usable.append(row.schedule)
+    return Timetable(schedules=usable)
 
 
 def get_tick() -> Entry:

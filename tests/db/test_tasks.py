@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 from types import SimpleNamespace
+from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -14,6 +15,7 @@ from django_celery_beat.schedulers import ModelEntry
 from deadletters import tasks
 from deadletters.core.wakeups import wake_scheduler
 from deadletters.models import (
+    ConnectorState,
     DeadLetter,
     Disposition,
     FailureGroup,
@@ -30,6 +32,7 @@ from queues import periodic
 from queues.models import DueWork
 from queues.schedule import OBSOLETE_ENTRIES, create_database_entries
 from queues.tasks import tick
+from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter
 from tests.support.scheduling import create_due_letter
 
@@ -186,6 +189,24 @@ def test_crontab_governs_recovery_in_its_own_time_zone():
     edit_schedule(interval=None, crontab=CrontabSchedule.objects.create(minute="0", hour=hour, timezone="Asia/Tokyo"))
 
     assert (is_recovered_after(hours=2), is_recovered_after(hours=5)) == (False, True)
+
+
+@pytest.mark.parametrize("crontab", [{"day_of_month": "31", "month_of_year": "2"}, {"minute": "soon"}, {"hour": "99"}])
+def test_unusable_crontab_stops_no_other_work(crontab):
+    edit_schedule(interval=None, crontab=CrontabSchedule.objects.create(**crontab))
+
+    assert not is_recovered_after(days=1)
+    assert DueWork.objects.get(name="check alerts").succeeded_at
+
+
+def test_lease_of_a_killed_import_is_no_success(settings):
+    configure_memory_connector(settings)
+    ConnectorState.objects.create(name="memory", lease_id=uuid4(), lease_expires_at=timezone.now() + timedelta(hours=1))
+
+    tick()
+
+    row = DueWork.objects.get(name="import memory")
+    assert (row.started_at is not None, row.succeeded_at, row.lease_expiry) == (True, None, None)
 
 
 @pytest.mark.parametrize("has_rows", [True, False])
