@@ -33,6 +33,7 @@ urlpatterns = [
     # Overview
     path("", overview.overview, name="overview"),
     path("overview/<deadletters_section:name>", overview.section, name="overview_section"),
+    path("health-notice", overview.health_notice, name="health_notice"),
     # Dead letters
     path("letters/", listing.letter_list, name="letter_list"),
     path("letters/newer", listing.new_count, name="letter_new_count"),

@@ -17,7 +17,13 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: No worker has sent a heartbeat. Check the workers and Celery beat.
+          summary: No worker has sent a heartbeat. Check the workers.
+      - alert: DeadlettersWorkOverdue
+        expr: max by (activity) (deadletters_overdue_seconds) > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: Periodic work ({{ $labels.activity }}) is overdue. The dashboard names the likely cause.
       - alert: DeadlettersQueueBacklog
         expr: max by (source) (deadletters_queue_wait_seconds) > 600
         for: 5m

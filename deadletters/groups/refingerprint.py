@@ -17,7 +17,15 @@ from django.db.models.functions import Now
 
 from deadletters.groups import regrouping, rollup
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
-from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, Occurrence
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    GroupAlias,
+    GroupDelta,
+    GroupFingerprint,
+    Occurrence,
+    RecoveryStatus,
+)
 from deadletters.parsing.fingerprints import CUSTOM_KEY, SQL_VERSION, compute_fingerprint
 from deadletters.policies import apply
 from deadletters.policies.decisions import apply_policies
@@ -31,6 +39,12 @@ def update_groups() -> None:
         refingerprint()
     finally:
         rollup.roll_up(min_version=SQL_VERSION + 1)
+
+
+def has_ungrouped_letters() -> bool:
+    """Return True if `update_groups` has yet to put some open letters into their groups."""
+    unchecked = DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
+    return GroupDelta.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).exists() or unchecked.exists()
 
 
 def refingerprint(limit: int = 5_000) -> int:

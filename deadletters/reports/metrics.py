@@ -18,6 +18,7 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
 from deadletters.operations.queries.depth import get_depth
+from deadletters.reports.health import Activity, Health
 from queues.core.sources import SHORT_NAMES
 from queues.models import Destination, ServiceInstance
 from queues.store.controls import database_now
@@ -40,6 +41,7 @@ class DatabaseCollector(Collector):
         now, connectors = database_now(), load_all_connectors()
         yield from _collect_letters(now, connectors)
         yield from _collect_queues(now)
+        yield from _collect_health()
         yield from _collect_connectors(connectors)
         yield from _collect_source_workers(connectors)
 
@@ -91,6 +93,19 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
     yield GaugeMetricFamily("deadletters_workers", "Live workers, whatever their number of processes.", workers)
     unreachable = Destination.objects.exclude(state="closed").count()
     yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
+
+
+def _collect_health() -> Iterator[Metric]:
+    health = Health()
+    overdue = GaugeMetricFamily(
+        "deadletters_overdue_seconds", "How long periodic work has been overdue, or 0.", labels=["activity"]
+    )
+    for activity in Activity:
+        overdue.add_metric([activity.value], health.get_delay(activity).total_seconds())
+    yield overdue
+    yield GaugeMetricFamily(
+        "deadletters_automatic_recovery_enabled", "0 if the recovery schedule is disabled.", health.is_recovery_enabled
+    )
 
 
 def _collect_connectors(connectors: Mapping[str, Connector]) -> Iterator[Metric]:

@@ -13,15 +13,17 @@ from django.utils.translation import ngettext
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors import Connector
+from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.workers import WorkerSummary, has_workers, list_workers, summarize_workers
 from deadletters.models import ConnectorState, GroupDelta, RecoveryStatus, SourceCount, SourceToken, SourceWorker
+from deadletters.reports.health import get_grace
 from queues.core.redaction import mask_and_truncate
 
 SILENT_AFTER = timedelta(minutes=5)
-"""How long a connector may go without an import before it is reported."""
+"""How long a source that pushes its failures may be silent before it is reported."""
 MAX_LISTED_QUEUES = 10
 
 
@@ -109,7 +111,8 @@ class SourceRow:
             return "warning" if has_problem else "behind" if self.summary.spooled else "ok"
         if state.last_import_at is None:
             return "waiting" if connector.polls else "listening"
-        if state.last_import_at < cutoff:
+        interval = timedelta(seconds=IMPORT_INTERVAL_SECONDS)
+        if state.last_import_at < (self.now - interval - get_grace() if connector.polls else cutoff):
             return "silent"
         if state.has_backlog or state.caught_up_at is None:
             return "behind"

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from django.http import HttpRequest, HttpResponse
-from django.shortcuts import render
+from django.shortcuts import redirect, render
 from django.utils import timezone
 from django.utils.translation import gettext_noop
 from django.views.decorators.http import require_safe
@@ -118,6 +118,16 @@ def section(request: HttpRequest, name: str) -> HttpResponse:
         "now": now,
     }
     return render(request, f"deadletters/overview/{template}", context)
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+@allow_params()
+def health_notice(request: HttpRequest) -> HttpResponse:
+    """Refresh the notice about overdue work, which is part of every page."""
+    if not wants_fragment(request):
+        return redirect("deadletters:overview")
+    return render(request, "deadletters/components/health.html")
 
 
 def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load: bool) -> dict[str, Any]:

@@ -24,7 +24,6 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
 from deadletters.core.fields import ReasonField
 from deadletters.core.rights import get_allowed_sources
-from deadletters.core.wakeups import DISPATCHER
 from deadletters.models import RemoteSource
 from deadletters.reports.sources import get_sources
 from deadletters.web.common.decorators import require_permission
@@ -160,7 +159,6 @@ def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
     context = {
         "sources": get_sources(now),
         "now": now,
-        "celery_queue": DISPATCHER.queue,
         "form": form,
         "can_add": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
     }

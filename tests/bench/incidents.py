@@ -11,6 +11,7 @@ from django.db import transaction
 from django.db.models import Sum
 
 from deadletters.models import AlertKind, AlertRule, DeadLetter, RecoveryRun, RecoveryStatus
+from deadletters.reports.health import Health
 from queues import NewMessage, send, send_many
 from queues.conf import conf
 from queues.core.outcomes import Cause
@@ -67,6 +68,7 @@ def idle(bench: Bench, *worker_options: str) -> None:
         before = read_totals()
         time.sleep(60)
         totals = {name: total - before[name] for name, total in read_totals().items()}
+        assert not Health().problems  # A deployment that has stopped working would cost even less.
 
     targets = {} if worker_options else {"tasks": 20, "SQL statements": 200}
     for name, total in totals.items():

@@ -13,7 +13,11 @@ QUEUES = {**standalone.QUEUES, "JOURNAL_DIR": BENCH_DIR / "journal"}
 LOG_LEVEL = os.environ.get("BENCH_LOG_LEVEL", "WARNING")
 LOGGING = {**standalone.LOGGING, "root": {"handlers": ["console"], "level": LOG_LEVEL}}
 if "BENCH_ALERT_URL" in os.environ:
-    DEADLETTERS = {**standalone.DEADLETTERS, "ALERT_CHANNELS": {"bench": os.environ["BENCH_ALERT_URL"]}}
+    DEADLETTERS = {
+        **standalone.DEADLETTERS,
+        "BASE_URL": "http://localhost",
+        "ALERT_CHANNELS": {"bench": os.environ["BENCH_ALERT_URL"]},
+    }
 STATIC_ROOT = BENCH_DIR
 STORAGES = {**standalone.STORAGES, "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"}}
 

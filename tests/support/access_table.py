@@ -48,6 +48,7 @@ def page_action(*required: str) -> AccessRule:
 ACCESS_RULES = {
     "overview": page(),
     "overview_section": page(),
+    "health_notice": fragment(),
     "letter_list": page(),
     "letter_new_count": fragment(),
     "letter_count": fragment(),

@@ -149,7 +149,7 @@ def test_large_payload_is_referred_to_the_command_line(lead):
 
     response = lead.get(get_url("payload_edit", letter))
 
-    assert f"dead_letters edit {letter.pk} --show" in get_text(response, "main code")
+    assert f"dead_letters edit {letter.pk} --show" in get_text(response, "main code:not(#health *)")
     assert not select(response, "textarea")
 
 

@@ -239,19 +239,23 @@ def test_unknown_letter_is_404(page, headers):
 
 @pytest.mark.parametrize("status", RecoveryStatus)
 def test_only_a_recovering_letter_polls(page, status):
-    polls = select(open_letter(page, create_letter(status=status)), "[data-poll]")
+    polls = select(open_letter(page, create_letter(status=status)), "[data-poll]:not(#health)")
 
     assert bool(polls) == (status == RecoveryStatus.RECOVERING)
 
 
 def test_poll_returns_nothing_while_the_letter_is_unchanged(page):
-    url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]")["hx-get"]
+    url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]:not(#health)")[
+        "hx-get"
+    ]
 
     assert page.get(url, headers=HTMX).status_code == 204
 
 
 def test_poll_shows_the_new_error_with_the_new_actions(page):
-    url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]")["hx-get"]
+    url = select_one(open_letter(page, create_letter(status=RecoveryStatus.RECOVERING)), "[data-poll]:not(#health)")[
+        "hx-get"
+    ]
     DeadLetter.objects.update(
         recovery_status=RecoveryStatus.PENDING, error_text=TRACEBACK, occurrence_count=2, row_version=2
     )
@@ -260,7 +264,7 @@ def test_poll_shows_the_new_error_with_the_new_actions(page):
 
     assert "no funds" in get_text(response, "#state")
     assert "no funds" in get_text(response, "#letter-contents[hx-swap-oob]")
-    assert not select(response, "[data-poll], #notes")
+    assert not select(response, "[data-poll]:not(#health), #notes")
 
 
 def test_query_count_does_not_grow_with_related_rows(page):

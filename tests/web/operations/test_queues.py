@@ -35,7 +35,7 @@ def create_unreachable(name="bank", **fields):
 
 @pytest.mark.parametrize("url", PAGES)
 def test_poll_returns_only_its_section(page, url):
-    section = select_one(page.get(url), "main [data-poll]")
+    section = select_one(page.get(url), "main [data-poll]:not(#health)")
 
     response = page.get(section["hx-get"], headers=HTMX)
 
@@ -301,7 +301,7 @@ def test_builds_are_bounded_and_not_polled(page, django_assert_max_num_queries):
     for number in range(12):
         Generation.objects.create(service="shop", build=f"build-{number}")
 
-    with django_assert_max_num_queries(20):
+    with django_assert_max_num_queries(25):
         response = page.get("/queues/workers/")
 
     assert len(select(response, "#builds tbody tr")) == 10

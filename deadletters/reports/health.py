@@ -1,0 +1,170 @@
+"""Decide whether periodic work is overdue, and why. The pages, the admin and the metrics all ask this module."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from enum import StrEnum
+from functools import cached_property
+from typing import Any
+
+from django.db import models
+from django.utils import timezone
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.core.schedule import RECOVERY_SCHEDULE
+from queues import periodic, schedule
+from queues.conf import conf
+from queues.models import DueWork, ServiceInstance
+
+IMPORT_PREFIX = "import "
+SLACK = timedelta(minutes=2)
+"""Allows for a `run-scheduled` that cron starts once a minute, and for a restart of the workers."""
+
+
+class Activity(models.TextChoices):
+    GROUPING = "grouping", _("grouping")
+    ALERTS = "alerts", _("alert checks")
+    IMPORTS = "imports", _("imports")
+    RECOVERY = "recovery", _("recovery")
+    MAINTENANCE = "maintenance", _("maintenance")
+
+
+ACTIVITIES = {
+    "group letters": Activity.GROUPING,
+    "check alerts": Activity.ALERTS,
+    "recover due letters": Activity.RECOVERY,
+    "apply changes": Activity.RECOVERY,
+    "dispatch runs": Activity.RECOVERY,
+    "check builds": Activity.RECOVERY,
+    "sweep recoveries": Activity.RECOVERY,
+}
+"""By the name of the work. Apart from imports, any other work is maintenance."""
+
+
+class Cause(StrEnum):
+    """The likely reason why work is overdue. `components/health.html` explains each."""
+
+    FAILING = "failing"
+    INTERRUPTED = "interrupted"
+    HANGING = "hanging"
+    NO_WORKER = "no_worker"
+    NO_CRON = "no_cron"
+    NO_BROKER = "no_broker"
+    TICK_DISABLED = "tick_disabled"
+    BUSY = "busy"
+    NO_BEAT = "no_beat"
+    NOT_STARTED = "not_started"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Problem:
+    """Overdue work that has one cause.
+
+    Attributes:
+        detail: The masked error for FAILING, or the Celery queue for a cause that lies with the workers.
+        connectors: Those whose imports are affected.
+        succeeded_at: The oldest of the last successes, or None if some of the work has never succeeded.
+    """
+
+    cause: Cause
+    detail: str
+    activities: Sequence[Activity]
+    connectors: Sequence[str]
+    succeeded_at: datetime | None
+
+
+def get_grace() -> timedelta:
+    """Return how late periodic work may be before it is reported."""
+    return SLACK + timedelta(seconds=conf().poll_interval_seconds)
+
+
+def get_activity(work: periodic.Work) -> Activity:
+    if work.name.startswith(IMPORT_PREFIX):
+        return Activity.IMPORTS
+    return ACTIVITIES.get(work.name, Activity.MAINTENANCE)
+
+
+class Health:
+    """The state of the periodic work. It reads the due times and the recovery schedule. Only `problems` reads more."""
+
+    def __init__(self) -> None:
+        # Without `is_needed`, the query reads only the few rows of the due times.
+        works = [replace(work, is_needed=None) for work in periodic.get_work()]
+        states = periodic.get_states(works)
+        self.now = states[0].now if states else timezone.now()
+        known = {state.work.name for state in states}
+        for work in works:
+            if work.name not in known:  # Neither `migrate` nor a worker has seen this work, so it is reported at once.
+                row = DueWork(name=work.name, created_at=self.now - 2 * get_grace(), interruptions=0, error="")
+                states.append(periodic.State(work=work, row=row, now=self.now, is_needed=False, timetable=None))
+        self.is_recovery_enabled = all(state.is_enabled for state in states if state.work.entry == RECOVERY_SCHEDULE)
+        self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
+        # A new installation gets no grace, because nothing shows that it works.
+        grace = get_grace() if self.has_ever_run else timedelta(0)
+        self.overdue = [state for state in states if state.overdue > grace]
+
+    def get_delay(self, activity: Activity) -> timedelta:
+        """Return for how long an activity has been overdue, or zero if it is not reported."""
+        delays = (state.overdue for state in self.overdue if get_activity(state.work) == activity)
+        return max(delays, default=timedelta(0))
+
+    @cached_property
+    def problems(self) -> Sequence[Problem]:
+        """The overdue work by cause, with the most important activities first."""
+        by_cause = defaultdict(list)
+        for state in sorted(self.overdue, key=lambda state: list(Activity).index(get_activity(state.work))):
+            by_cause[self._find_cause(state)].append(state)
+        return [
+            Problem(
+                cause=cause,
+                detail=detail,
+                activities=list(dict.fromkeys(get_activity(state.work) for state in states)),
+                connectors=[
+                    state.work.name.removeprefix(IMPORT_PREFIX)
+                    for state in states
+                    if get_activity(state.work) == Activity.IMPORTS
+                ],
+                succeeded_at=min(times) if all(times := [state.row.succeeded_at for state in states]) else None,
+            )
+            for (cause, detail), states in by_cause.items()
+        ]
+
+    def _find_cause(self, state: periodic.State) -> tuple[Cause, str]:
+        row, recently = state.row, self.now - get_grace()
+        if state.is_running and row.started_at and row.started_at < recently:
+            return Cause.HANGING, ""
+        # The result of the last run explains nothing if no worker has come back for the next one.
+        if row.started_at and max(row.lease_expiry or recently, state.due_at or recently) > recently:
+            if state.interruptions:
+                return Cause.INTERRUPTED, ""
+            if row.error:
+                return Cause.FAILING, row.error
+
+        queue = conf().get_celery_queue(state.work.role or schedule.get_tick().role)
+        consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
+        if not consumers:
+            uses_cron = self.has_ever_run and not self._last_tick and not self._workers
+            return Cause.NO_CRON if uses_cron else Cause.NO_WORKER, queue
+        if not any(worker["has_broker"] for worker in consumers):
+            return Cause.NO_BROKER, ""
+        if self._is_tick_disabled:
+            return Cause.TICK_DISABLED, schedule.get_tick().name
+        if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
+            return Cause.BUSY, queue
+        has_ticks = self._last_tick and self._last_tick > self.now - get_grace() / 2 - periodic.TICK_PRECISION
+        return Cause.NOT_STARTED if has_ticks else Cause.NO_BEAT, queue
+
+    @cached_property
+    def _workers(self) -> Sequence[dict[str, Any]]:
+        workers = ServiceInstance.objects.live().filter(metadata__has_key="celery_queues")
+        keys = ("celery_queues", "is_busy", "has_broker")
+        return list(workers.values(**{key: models.F(f"metadata__{key}") for key in keys}).distinct())
+
+    @cached_property
+    def _last_tick(self) -> datetime | None:
+        return periodic.get_last_tick()
+
+    @cached_property
+    def _is_tick_disabled(self) -> bool:
+        return not schedule.get_timetable(schedule.get_tick()).is_enabled
