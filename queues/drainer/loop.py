@@ -5,7 +5,7 @@ import threading
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -73,7 +73,6 @@ def drain(
     seconds: float | None = None,
     should_stop: Callable[[], bool] = lambda: False,
     on_backlog: Callable[[str], object] = lambda _source: None,
-    while_busy: Callable[[], object] | None = None,
 ) -> Report:
     """Deliver messages on worker threads until none is due. Exits the process if a handler is stuck.
 
@@ -82,7 +81,6 @@ def drain(
         seconds: Stop claiming after this time. None means no limit.
         should_stop: Once it returns True, running handlers finish and the other claimed messages are released.
         on_backlog: Called with a source, at most once a second, if more of it is due than this process can start.
-        while_busy: Called on a worker thread about once a second, starting one second into the drain.
 
     Raises:
         ValueError: A source is unknown.
@@ -95,7 +93,7 @@ def drain(
             threads.connect()
             _prepare(sources)
             with open_journal(conf().journal_dir, heartbeat.get_instance().id) as directory:
-                return ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog, while_busy).run()
+                return ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog).run()
         except Error:
             threads.disconnect()
             raise
@@ -260,13 +258,10 @@ class ThreadedDrain(Drain):
         threads: Threads,
         seconds: float | None,
         on_backlog: Callable[[str], object],
-        while_busy: Callable[[], object] | None,
     ) -> None:
         super().__init__(sources, journal_directory, should_stop)
         self.threads = threads
         self.on_backlog = on_backlog
-        self.while_busy = while_busy
-        self.busy_call: Future[object] | None = None
         self.ends_at = math.inf if seconds is None else time.monotonic() + seconds
         self.worker_exited = threading.Event()
         self.isolated_jobs: list[Job] = []
@@ -328,8 +323,6 @@ class ThreadedDrain(Drain):
 
         if self.error:
             raise self.error
-        if self.busy_call:
-            wait([self.busy_call], timeout=conf().shutdown_grace_seconds)
         heartbeat.beat()
         if self.report.messages:
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
@@ -493,7 +486,7 @@ class ThreadedDrain(Drain):
             )
 
     def run_periodic_work(self) -> None:
-        """Wake other drainers if there is a backlog, do maintenance, send the heartbeat and call `while_busy`."""
+        """Wake other drainers if there is a backlog, do maintenance and send the heartbeat."""
         if self.backlog_timer.is_due():
             for source in {lane.queue.source for lane in self.lanes.values() if lane.due}:
                 self.on_backlog(source)
@@ -514,14 +507,3 @@ class ThreadedDrain(Drain):
                 row = longest.row
                 message = RunningMessage(row.message_id, row.message_type, row.attempts + 1, seconds)
             heartbeat.beat(draining=oldest.lease.queue.source, running=message)
-            if self.while_busy and (self.busy_call is None or self.busy_call.done()):
-                self.busy_call = self.threads.start_worker(partial(self.call_with_connection, self.while_busy))
-
-    def call_with_connection(self, function: Callable[[], object]) -> None:
-        session = Session(self.threads.reset_sql, pooled=True)
-        try:
-            function()
-        except Exception:
-            log.exception("periodic_work_failed")
-        finally:
-            session.clean_up()

@@ -13,6 +13,7 @@ from queues import NewMessage, handles, publish, send, send_many
 from queues.core.sources import INBOX, SOURCES, Queue
 from queues.drainer import drain, loop
 from queues.models import InboxMessage, Stream
+from tests.support.busy import call_every_second
 from tests.support.claims import claim_messages
 from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
@@ -98,7 +99,8 @@ def test_slow_type_does_not_starve_other_types_or_the_outbox(configure, use_stre
         assert delivered.wait(TIMEOUT)
 
     send_many([NewMessage(type="test.Slow", payload=n, stream=str(n) if use_streams else None) for n in range(12)])
-    report = drain_threaded(seconds=seconds, while_busy=lambda: publish("test.Quick", 0, destination="here"))
+    with call_every_second(lambda: publish("test.Quick", 0, destination="here")):
+        report = drain_threaded(seconds=seconds)
 
     assert set(report.counts) == {"success"}
     assert delivered.is_set()
@@ -176,7 +178,8 @@ def test_prefetched_messages_are_released_when_a_handler_turns_slow(configure):
 
     send_numbers(20)
 
-    assert drain_threaded(while_busy=check_leases).counts == {"success": 20}
+    with call_every_second(check_leases):
+        assert drain_threaded().counts == {"success": 20}
 
 
 def test_row_locks_of_one_message_are_released_before_the_next(sql):

@@ -10,6 +10,7 @@ from django.db.models.functions import Now
 from queues import heartbeat
 from queues.conf import conf
 from queues.models import ServiceInstance
+from tests.support.busy import call_every_second
 from tests.support.claims import report_worker
 from tests.support.sources import TYPE
 from tests.support.threads import TIMEOUT, drain_threaded
@@ -30,13 +31,14 @@ def test_slow_message_is_reported_while_it_runs(inbox):
     reported, reports = threading.Event(), []
 
     def read_heartbeat():
-        if message := ServiceInstance.objects.get().metadata["message"]:
+        if message := ServiceInstance.objects.values_list("metadata__message", flat=True).first():
             reports.append((message["id"], message["type"], message["attempt"]))
             reported.set()
 
     inbox.side_effect = lambda call: reported.wait(TIMEOUT)
     message_id = inbox.put()
-    drain_threaded(while_busy=read_heartbeat)
+    with call_every_second(read_heartbeat):
+        drain_threaded()
 
     assert reports[0] == (str(message_id), TYPE, 1)
     assert ServiceInstance.objects.get().metadata["message"] is None
