@@ -123,7 +123,7 @@ class Delivery:
         """
         failure = failure or self.failed(AttemptInterrupted())
         if self.releases < MAX_REFUNDS:
-            kind, suspect = OutcomeKind.RELEASED, False
+            kind, suspect = OutcomeKind.RELEASED, self.row.suspect
         elif not self.row.may_have_crashed:
             kind, suspect = OutcomeKind.FAILURE, True
         else:

@@ -184,7 +184,8 @@ def _build_retry(result: Result) -> dict[str, Any]:
     delays = row.delays + (result.kind is OutcomeKind.DELAYED)
     releases = result.delivery.releases
     if result.kind is OutcomeKind.RELEASED:
-        releases += result.attempts - row.attempts
+        # The provisional attempt of a message that stays a suspect is not refunded yet.
+        releases += result.attempts - row.attempts - result.suspect
     delay = result.delay
     if delay is None:
         delay = backoff(

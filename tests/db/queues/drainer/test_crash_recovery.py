@@ -135,6 +135,14 @@ def test_crashes_after_the_handler_has_returned_are_refunded_up_to_a_limit(work,
     assert "AttemptInterrupted" in DeadLetter.objects.get().error_text
 
 
+def test_interrupted_suspect_stays_a_suspect(inbox, crash):
+    inbox.put(attempts=1, suspect=True)
+    crash(inbox, State.UNRECORDED)
+    recover_crashed_drains()
+
+    assert get_counters(inbox) == [(2, 1, True)]
+
+
 def test_running_message_is_only_a_suspect_if_another_was_being_recorded(inbox, crash):
     for number in range(2):
         inbox.put(number, max_attempts=1)
