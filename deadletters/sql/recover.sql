@@ -52,7 +52,8 @@ CREATE FUNCTION deadletters_get_rejection(
                   CASE WHEN num_nonnulls(g.muted_until, g.muted_until_generation, g.muted_until_count) > 0
                             AND (l.source_table = ANY (g.muted_sources)) IS NOT FALSE THEN g.muted_at END AS muted_at
              FROM deadletters_failure_groups g
-            WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
+            WHERE p_kind <> 'schedule'
+              AND g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
                                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
             LIMIT 1) g ON true
       LEFT JOIN LATERAL (

@@ -77,7 +77,7 @@ BEGIN
     RETURN coalesce(jsonb_array_length(v_skipped), 0);
 END $$;
 
--- Sends waiting items. An item whose letter cannot be sent is skipped, with the reason.
+-- Sends waiting items of one run. An item whose letter cannot be sent is skipped, with the reason.
 --
 -- p_kind, p_generation: see deadletters_recover_batch. p_timeout: the time allowed for an outcome.
 -- Returns the number of items sent to each source. Skipped items are counted under a NULL source.
@@ -88,14 +88,16 @@ CREATE FUNCTION deadletters_send_recovery_items(
 ) RETURNS TABLE (source text, count bigint) LANGUAGE plpgsql AS $$
 #variable_conflict use_column
 DECLARE
+    v_confirmed_at timestamptz := (
+        SELECT r.confirmed_at FROM deadletters_recovery_runs r
+         WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = p_items[1]));
     v_requests jsonb := (
         SELECT jsonb_agg(jsonb_build_object(
                    'dead_letter_id', i.dead_letter_id, 'item_id', i.item_id, 'cycle', i.cycle,
                    'row_version', i.row_version, 'include_held', p_include_held,
-                   'confirmed_at', r.confirmed_at) ORDER BY i.position)
+                   'confirmed_at', v_confirmed_at) ORDER BY i.position)
           FROM unnest(p_items) AS requested(id)
          CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = requested.id LIMIT 1) i
-         CROSS JOIN LATERAL (SELECT r.confirmed_at FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id LIMIT 1) r
          WHERE i.state = 'waiting');
     v_sent uuid[];
     v_skipped jsonb;
