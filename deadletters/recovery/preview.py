@@ -32,8 +32,8 @@ _RISK_LABELS = {
         gettext_noop("Later messages in their streams have already been applied."),
     ),
     "failing_now": (
-        gettext_noop("This error is still occurring"),
-        gettext_noop("It occurred in the last 5 minutes. These letters may fail again unless it has been fixed."),
+        gettext_noop("This error occurred in the last 5 minutes"),
+        gettext_noop("These letters will fail again unless it has cleared or been fixed since."),
     ),
     "warnings": (
         gettext_noop("Letters with warnings"),

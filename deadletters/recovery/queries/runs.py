@@ -137,7 +137,7 @@ def list_group_runs(group_id: UUID) -> Sequence[RunRow]:
 
 
 def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequence[RunRow]:
-    """Return a group's runs that wait for their canary, or did so recently. Unfinished ones come first."""
+    """Return a group's unfinished runs that wait for a canary or, if it has none, those that have ended recently."""
     fingerprints = GroupFingerprint.objects.filter(group=group_id).values("fingerprint")[: lookup.MAX_FINGERPRINTS]
     runs = RecoveryRun.objects.filter(
         Q(group_id=group_id)
@@ -150,6 +150,7 @@ def list_waiting_runs(group_id: UUID, source: str | None, now: datetime) -> Sequ
         runs = runs.filter(sources__contains=[source])
     runs = runs.defer("fingerprints", "patch").order_by(F("finished_at").desc(nulls_first=True), "-created_at")
     newest = list(runs[:MAX_WAITING_RUNS])
+    newest = [run for run in newest if not run.has_ended] or newest
     totals = count_items_by_run([run.pk for run in newest]) if newest else {}
     return [RunRow(run=run, totals=totals[run.pk]) for run in newest]
 

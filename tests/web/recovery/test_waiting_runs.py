@@ -54,7 +54,8 @@ def test_group_shows_the_wait_that_an_operator_chose_until_the_error_clears(page
     assert page.post(get_url("run_action", run), data | {"action": "end_wait"}).status_code == 302
     settle()
     header = get_header(page)
-    assert get_text(header, ".waiting-run h2").startswith("The error has cleared 3 of 3 letters recovered")
+    assert get_text(header, ".waiting-run h2").startswith("The error cleared")
+    assert get_text(header, ".waiting-run h2 small").startswith("3 of 3 letters")
     assert "Next probe" not in get_facts(header)
 
 
