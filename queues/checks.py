@@ -141,7 +141,8 @@ def check_celery(**_: Any) -> list[CheckMessage]:
         hint = "Add it to CELERY_ACCEPT_CONTENT, or set CELERY_TASK_SERIALIZER to an accepted serializer."
         messages.append(checks.Warning(message, hint=hint, id="queues.W006"))
     declared = {getattr(queue, "name", queue) for queue in celery.task_queues or ()}  # Queue objects or a dictionary.
-    missing = sorted({each.queue for each in (*get_entries(), *DRAIN_WAKEUPS.values())} - declared)
+    needed = {entry.queue for entry in get_entries()} | {wakeup.queue for wakeup in DRAIN_WAKEUPS.values()}
+    missing = sorted(needed - declared)
     if missing and not celery.task_create_missing_queues:
         message = f"Celery's task_create_missing_queues is off, and these queues are not declared: {missing}."
         messages.append(checks.Error(message, hint="Add them to CELERY_TASK_QUEUES.", id="queues.E005"))

@@ -133,7 +133,7 @@ def get_states(works: Sequence[Work] | None = None) -> list[State]:
             row=row,
             now=row.now,
             is_needed=row.is_needed,
-            timetable=work.entry and schedule.get_timetable(work.entry),
+            timetable=schedule.get_timetable(work.entry) if work.entry else None,
         )
         for work in works
         if (row := rows.get(work.name))

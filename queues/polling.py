@@ -4,6 +4,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache
+from typing import Any
 
 from django.db import connection
 
@@ -39,19 +40,20 @@ def find_due_sources() -> set[str]:
     """Return the sources in which some worker could make progress now. Usually makes one query."""
     perspectives = [projection.perspective for projection in registry.projections()]
     grace = timedelta(seconds=conf().unhandled_grace_seconds)
+    params: dict[str, Any] = {"grace": grace, "perspectives": perspectives}
     with connection.cursor() as cursor:
-        cursor.execute(_WAITING_LANES, {"grace": grace, "perspectives": perspectives})
+        cursor.execute(_WAITING_LANES, params)
         rows = cursor.fetchall()
     get_handled_types = cache(heartbeat.get_handled_types)  # Other workers may have other handlers.
     sources = set()
     for name, lane, is_overdue in rows:
         queue = Queue.named(name)
         if queue.perspective:
-            is_due = queue.perspective in perspectives or get_handled_types(queue.perspective)
+            is_due = queue.perspective in perspectives or bool(get_handled_types(queue.perspective))
         elif queue.source == OUTBOX:
             is_due = lane is None or not lane.startswith(REMOTE_PREFIX)
         else:  # An overdue type without a handler is dead-lettered.
-            is_due = lane is None or is_overdue or registry.get(lane) or lane in get_handled_types()
+            is_due = lane is None or is_overdue or registry.get(lane) is not None or lane in get_handled_types()
         if is_due:
             sources.add(queue.source)
     return sources
@@ -69,8 +71,9 @@ def wake(source: str) -> None:
 
     That request may have been lost, so it is repeated at growing intervals: half of the wait so far.
     """
+    params: list[Any] = [_get_name(source), MAX_RESEND_DELAY]
     with connection.cursor() as cursor:
-        cursor.execute(_RECORD_WAKEUP, [_get_name(source), MAX_RESEND_DELAY])
+        cursor.execute(_RECORD_WAKEUP, params)
         if cursor.rowcount:
             wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], args=(source, True)))
 
