@@ -114,18 +114,18 @@ class CeleryWorker(threading.Thread):
         _save(self.id, metadata)
 
 
-@worker_init.connect
+@worker_init.connect  # type: ignore[untyped-decorator]
 def identify_celery_worker(sender: Any, **_: Any) -> None:
     CeleryWorker.current = CeleryWorker(sender)
 
 
-@worker_ready.connect
+@worker_ready.connect  # type: ignore[untyped-decorator]
 def start_celery_heartbeats(**_: Any) -> None:
     if CeleryWorker.current:
         CeleryWorker.current.start()
 
 
-@worker_shutdown.connect
+@worker_shutdown.connect  # type: ignore[untyped-decorator]
 def stop_celery_heartbeats(**_: Any) -> None:
     worker, CeleryWorker.current = CeleryWorker.current, None
     if worker and worker.is_alive():

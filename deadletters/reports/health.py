@@ -85,6 +85,11 @@ def get_activity(work: periodic.Work) -> Activity:
     return ACTIVITIES.get(work.name, Activity.MAINTENANCE)
 
 
+def _get_oldest_success(states: Sequence[periodic.State]) -> datetime | None:
+    times = [state.row.succeeded_at for state in states if state.row.succeeded_at]
+    return min(times) if len(times) == len(states) else None
+
+
 class Health:
     """The state of the periodic work. It reads the due times and the recovery schedule. Only `problems` reads more."""
 
@@ -125,7 +130,7 @@ class Health:
                     for state in states
                     if get_activity(state.work) == Activity.IMPORTS
                 ],
-                succeeded_at=min(times) if all(times := [state.row.succeeded_at for state in states]) else None,
+                succeeded_at=_get_oldest_success(states),
             )
             for (cause, detail), states in by_cause.items()
         ]
@@ -156,7 +161,7 @@ class Health:
         return Cause.NOT_STARTED if has_ticks else Cause.NO_BEAT, queue
 
     @cached_property
-    def _workers(self) -> Sequence[dict[str, Any]]:
+    def _workers(self) -> Sequence[Any]:
         workers = ServiceInstance.objects.live().filter(metadata__has_key="celery_queues")
         keys = ("celery_queues", "is_busy", "has_broker")
         return list(workers.values(**{key: models.F(f"metadata__{key}") for key in keys}).distinct())

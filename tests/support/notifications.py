@@ -27,6 +27,9 @@ def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
             self.send_response(500 if "broken" in self.path else 200)
             self.end_headers()
 
+        def log_message(self, *_: Any) -> None:
+            pass
+
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         try:
