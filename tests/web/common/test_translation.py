@@ -24,6 +24,7 @@ from deadletters.filters.audit import TARGETS
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
 from deadletters.models.reasons import ItemReason, StopReason, format_reason
+from deadletters.policies.defaults import DEFAULT_POLICIES
 from deadletters.recovery.dispatcher import dispatch_run
 from queues import wakeups
 from queues.core.outcomes import FailureReason
@@ -51,8 +52,9 @@ DATA = (
     *("shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
     *("billing", "retired"),
+    *(f"(?<=“){policy['name']}(?=”)" for policy in DEFAULT_POLICIES),
 )
-"""Text that comes from the test data."""
+"""Text that comes from the test data, and the stored names of policies."""
 
 LANGUAGE_NEUTRAL = (
     "Deadletters",
