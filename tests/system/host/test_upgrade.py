@@ -105,6 +105,7 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
 
 def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_database):
     *_, last_but_one, _last = sorted((ROOT / "deadletters/migrations").glob("0*.py"))
+    old_host.manage("migrate", "queues")
     old_host.manage("migrate", "deadletters", last_but_one.stem)
     before = dump_schema(old_host.database), read_contents(old_host)
     with psycopg.connect(get_conninfo(old_host.database)) as worker:
