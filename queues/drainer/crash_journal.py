@@ -30,10 +30,12 @@ class State(IntEnum):
 
     IDLE = ord(".")
     """Not started, or already recorded in the database."""
+    STARTING = ord(">")
+    """The start of a message that runs alone is being recorded. Its handler has not been called."""
     RUNNING = ord("R")
     """The message's own code is running, so the message may be the cause of a crash."""
     UNRECORDED = ord("N")
-    """The attempt has ended, or is only about to start. A crash now interrupts the drainer's code."""
+    """The attempt has ended, and its result has yet to be recorded."""
     UNCONFIRMED = ord("?")
     """A publish has ended without a confirmation, which has yet to be recorded. It may have been delivered."""
     SUCCEEDED = ord("S")

@@ -18,6 +18,7 @@ from queues.core.outcomes import OutcomeKind, RetryLimits
 from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import State, iter_abandoned, read_entries
+from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Delivery, Result
 from queues.store import workers
 from queues.store.bodies import load_bodies
@@ -26,7 +27,7 @@ from queues.store.claims import Lease
 log = structlog.get_logger(__name__)
 
 MAX_JOURNAL_AGE_SECONDS = 3600
-"""A journal that cannot be processed is discarded at this age. Its messages are recovered when their leases expire."""
+"""A journal that fails outside an outage is discarded at this age. Its messages are recovered by lease expiry."""
 
 
 def recover_crashed_drains() -> None:
@@ -35,9 +36,10 @@ def recover_crashed_drains() -> None:
         try:
             recover_journal(directory)
             workers.mark_stopped(instance_id)
-        except Exception:
-            log.exception("crash_recovery_failed", journal=directory.name)
-            if time.time() - directory.stat().st_mtime > MAX_JOURNAL_AGE_SECONDS:
+        except Exception as error:
+            is_outage = is_connection_error(error)
+            log.error("crash_recovery_failed", journal=directory.name, exc_info=not is_outage)
+            if not is_outage and time.time() - directory.stat().st_mtime > MAX_JOURNAL_AGE_SECONDS:
                 shutil.rmtree(directory)
         else:
             shutil.rmtree(directory)
@@ -91,6 +93,8 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
     attempt = row.attempts if row.was_started else row.attempts + 1
     delivery.row = row._replace(attempts=attempt - 1)
 
+    if state is State.STARTING:
+        return delivery.not_called()
     if state is State.SUCCEEDED:
         return Result(delivery, OutcomeKind.SUCCESS, attempt)
     if state is State.TIMED_OUT:

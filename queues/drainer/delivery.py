@@ -112,6 +112,13 @@ class Delivery:
         result.delay = delay
         return result
 
+    def not_called(self) -> "Result":
+        """Return a result that undoes the recorded start of a handler that was never called."""
+        reason = FailureReason.LEASE_EXPIRED if self.row.lost_worker else FailureReason.UNKNOWN
+        return Result(
+            self, OutcomeKind.RELEASED, self.row.attempts, reason=reason, delay=timedelta(0), suspect=self.row.suspect
+        )
+
     def interrupted(self, failure: "Result | None" = None) -> "Result":
         """Return the result of an attempt that an outage, a kill or another message has cut short.
 

@@ -45,7 +45,7 @@ class JobRunner:
             try:
                 # The journal would be lost with the host. A start in the database counts the attempt even then.
                 if delivery.row.may_have_crashed and not delivery.is_exhausted:
-                    self.journal.set_state(delivery.index, State.UNRECORDED)
+                    self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id)
                 if self.job.claim.lane.is_atomic:
                     self.run_atomic(delivery)
@@ -58,7 +58,11 @@ class JobRunner:
             except BaseException:
                 known = {result.delivery for result in self.job.recorded + self.job.unsaved}
                 started = [each for each in self.job.deliveries if self.journal.get_state(each.index) is not State.IDLE]
-                self.job.unsaved += [each.interrupted() for each in started if each not in known]
+                self.job.unsaved += [
+                    each.interrupted() if each.started_at else each.not_called()
+                    for each in started
+                    if each not in known
+                ]
                 raise
             finally:
                 self.session.clean_up()
@@ -105,6 +109,7 @@ class JobRunner:
         def after_commit() -> None:
             nonlocal committed
             committed = True
+            self.journal.set_state(first.index, State.UNRECORDED)  # Its callbacks may be the cause of a crash.
             first.deadline = time.monotonic() + self.time_limit  # Limits the handler's own on_commit() callbacks.
 
         try:

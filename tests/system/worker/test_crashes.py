@@ -182,3 +182,15 @@ def test_drainer_waits_while_the_database_is_read_only(shop):
 
     eventually(lambda: not InboxMessage.objects.exists(), "the message is handled")
     assert (shop.effects(), get_log(message_id), drainer.poll()) == (["a"], [], None)
+
+
+@pytest.mark.slow
+def test_crash_in_a_batchs_commit_callback_is_not_blamed_on_another_message(shop):
+    send("test.CrashAfterCommit", "guilty")
+    send("test.Gate", "innocent", max_attempts=1)
+
+    assert shop.drainer().wait() == KILLED
+    shop.gate.touch()
+    assert shop.drainer().wait() == 0
+
+    assert shop.effects() == ["guilty", "innocent"]

@@ -5,6 +5,7 @@ from contextlib import contextmanager, suppress
 from uuid import uuid4
 
 import pytest
+from django.db import transaction
 
 from deadletters.models import DeadLetter
 from queues import Delay, send
@@ -222,6 +223,32 @@ def test_corrupt_journal_does_not_stop_draining_and_is_eventually_discarded(inbo
     os.utime(directory, (0, 0))
     recover_crashed_drains()
     assert not directory.exists()
+
+
+def test_journal_outlasts_an_outage_of_any_length(inbox, crash, sql):
+    inbox.put()
+    os.utime(crash(inbox, State.SUCCEEDED), (0, 0))
+    with transaction.atomic():
+        sql("SET LOCAL transaction_read_only = on")
+        recover_crashed_drains()
+        transaction.set_rollback(True)
+
+    recover_crashed_drains()
+
+    assert get_counters(inbox) == []
+
+
+@pytest.mark.parametrize("is_start_recorded", [False, True])
+def test_suspect_that_is_killed_before_its_call_stays_as_it_was(inbox, crash, sql, is_start_recorded):
+    inbox.put(max_attempts=1)
+    sql("UPDATE wh_inbox SET attempts = 1, suspect = true")
+    for _ in range(MAX_REFUNDS + 2):
+        crash(inbox, State.STARTING)
+        if is_start_recorded:
+            sql("SELECT queues_start_wh_inbox('wh_inbox', lease_token, message_id) FROM wh_inbox")
+        recover_crashed_drains()
+
+    assert get_counters(inbox) == [(1, 0, True)]
 
 
 def test_expired_leases_alone_never_use_an_attempt(work):

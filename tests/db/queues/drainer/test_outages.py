@@ -13,6 +13,7 @@ from queues import handles, send
 from queues.core.outcomes import Cause
 from queues.drainer.delivery import MAX_REFUNDS
 from queues.models import DeliveryLogEntry, InboxMessage
+from queues.store.claims import Lease
 from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
 from tests.support.threads import TIMEOUT, drain_threaded
@@ -80,6 +81,24 @@ def test_outage_is_recognised_behind_an_async_handlers_own_error():
     drain_to_the_end()
 
     assert not DeadLetter.objects.exists()
+
+
+def test_suspect_that_cannot_start_uses_no_attempt(monkeypatch):
+    calls, starts, record_start = [], [], Lease.record_start
+    handles("test.N", max_attempts=1)(calls.append)
+
+    def lose_connection(lease, message_id):
+        record_start(lease, message_id)
+        starts.append(message_id)
+        if len(starts) <= MAX_REFUNDS + 1:
+            execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    monkeypatch.setattr(Lease, "record_start", lose_connection)
+    send_numbers(1)
+    InboxMessage.objects.update(suspect=True, attempts=1)
+    drain_to_the_end()
+
+    assert (len(calls), DeadLetter.objects.count()) == (1, 0)
 
 
 @pytest.mark.parametrize("options", slow_after(1, MODES))

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from asgiref.sync import sync_to_async
-from django.db import connection
+from django.db import connection, transaction
 
 from queues import Terminal, handles, projects
 
@@ -158,3 +158,11 @@ async def block_event_loop(message):
 def hold_gil(message):
     log_start(message)
     re.match(r"(a+)+$", "a" * 60 + "b")
+
+
+@handles("test.CrashAfterCommit", batch_commit=True)
+def crash_after_commit(message):
+    succeed(message)
+    while "test.Gate" not in get_path("starts").read_text():
+        time.sleep(0.05)
+    transaction.on_commit(crash)
