@@ -25,6 +25,7 @@ import socket
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
@@ -82,6 +83,9 @@ class CeleryWorker(threading.Thread):
         self.stopping = threading.Event()
 
     def run(self) -> None:
+        # A connection pool would keep its connections open, and the pool processes would inherit and share them.
+        connection.settings_dict = deepcopy(connection.settings_dict)
+        connection.settings_dict["OPTIONS"].pop("pool", None)
         seconds = 0.0
         while not self.stopping.wait(seconds):
             seconds = conf().instance_timeout_seconds / 3
@@ -103,12 +107,14 @@ class CeleryWorker(threading.Thread):
         if not (queues := self.get_queues()):  # One of the host project's other workers.
             return
         drains = any(conf().get_celery_queue(role) in queues for role in SHORT_NAMES.values())
+        # An idle pool can have no processes, for example with --autoscale.
+        limit = max(self.controller.pool.num_processes, self.controller.max_concurrency or self.controller.concurrency)
         metadata = {
             **(_describe_handlers() if drains else {}),
             "name": self.controller.hostname,
             "celery_queues": sorted(queues),
             "drains": drains,
-            "is_busy": len(state.reserved_requests) >= self.controller.pool.num_processes,
+            "is_busy": len(state.reserved_requests) >= limit,
             "has_broker": self.controller.consumer.connection is not None,
         }
         _save(self.id, metadata)

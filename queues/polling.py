@@ -13,7 +13,7 @@ from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.registry import registry
 from queues.core.sources import OUTBOX, Queue
-from queues.models import PendingWakeup
+from queues.models import PendingWakeup, ServiceInstance
 
 MAX_RESEND_DELAY = timedelta(minutes=5)
 
@@ -63,6 +63,8 @@ def wake_due_sources(sources: Collection[str]) -> None:
     """Wake those of the sources that have due messages."""
     if sources:
         for source in sorted(find_due_sources().intersection(sources)):
+            if _has_free_worker(source):  # It would have received the previous request, so that one was lost.
+                acknowledge(source)
             wake(source)
 
 
@@ -81,6 +83,11 @@ def wake(source: str) -> None:
 def acknowledge(source: str) -> None:
     """Let `wake` send its next request at once."""
     PendingWakeup.objects.filter(name=_get_name(source)).delete()
+
+
+def _has_free_worker(source: str) -> bool:
+    metadata = {"celery_queues": [wakeups.DRAIN_WAKEUPS[source].queue], "is_busy": False, "has_broker": True}
+    return ServiceInstance.objects.live().filter(service_name=conf().service, metadata__contains=metadata).exists()
 
 
 def _get_name(source: str) -> str:

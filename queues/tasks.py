@@ -177,10 +177,8 @@ def _wait_for_work(celery_queues: Collection[str]) -> None:
 @worker_ready.connect
 def create_partitions(**_: Any) -> None:
     """Create the delivery log's monthly partitions before the worker needs them."""
-    try:
-        partitions.create_upcoming(conf().delivery_log_months_ahead)
-    finally:
-        connection.close()  # Pool processes are forked from this one and must not inherit the connection.
+    # Pool processes are forked from this thread, and must inherit neither a connection nor a connection pool.
+    periodic.start_thread(partial(partitions.create_upcoming, conf().delivery_log_months_ahead)).result()
 
 
 @worker_ready.connect

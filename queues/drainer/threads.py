@@ -8,7 +8,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 
 from asgiref.sync import sync_to_async
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connection, connections
+from kombu.utils import compat
 
 from queues.core.registry import MAX_CONCURRENCY
 from queues.drainer import database
@@ -18,6 +20,9 @@ class Threads:
     """One thread for the drain loop, one for the event loop, and worker threads that are started on demand."""
 
     def __init__(self) -> None:
+        # The event loop would run on the only real thread, and Django would then refuse every query of this process.
+        if (environment := compat.detect_environment()) != "default":
+            raise ImproperlyConfigured(f"Handlers cannot run under {environment}. Use Celery's prefork pool.")
         # Celery closes the connections of its own thread after every task, so the drain loop runs on another one.
         # Having only one such thread also makes the drains of a process take turns.
         self.drain_loop = ThreadPoolExecutor(1, "queues-drain")

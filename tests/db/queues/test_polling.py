@@ -4,15 +4,19 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
+from django.core.exceptions import ImproperlyConfigured
 from django.db.models import F
 from django.db.models.functions import Now
 
 from queues import append_event, handles, polling, projects, publish, send, tasks
+from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.drainer import Report
+from queues.drainer.threads import Threads
 from queues.models import Destination, InboxMessage, PendingWakeup, ServiceInstance, SourcePause
 from queues.perspectives import subscribe
 from queues.polling import find_due_sources
+from tests.support.queued import create_worker
 
 pytestmark = pytest.mark.django_db
 
@@ -110,3 +114,28 @@ def test_backlog_of_wakeups_is_merged_into_a_later_one(sent, monkeypatch):
 
     assert len(drains) == tasks.MAX_EMPTY_DRAINS
     assert {(wakeup.args, wakeup.delay_seconds) for wakeup in sent} == {((INBOX,), 3600)}
+
+
+@pytest.mark.parametrize(
+    ("metadata", "is_repeated"),
+    [({}, True), ({"is_busy": True}, False), ({"has_broker": False}, False), ({"celery_queues": ["other"]}, False)],
+)
+def test_wakeup_that_a_free_worker_has_not_received_is_repeated_by_the_next_poll(sent, metadata, is_repeated):
+    send("test.Known", 1)
+    polling.wake(INBOX)
+    PendingWakeup.objects.update(first_sent_at=PAST, resend_at=FUTURE)
+    free = {"celery_queues": conf().get_celery_queues(), "is_busy": False, "has_broker": True}
+    create_worker(service_name=conf().service, metadata=free | metadata)
+    create_worker(service_name="a service with another broker", metadata=free)
+    sent.clear()
+
+    polling.wake_due_sources([INBOX])
+
+    assert bool(sent) == is_repeated
+
+
+def test_drain_refuses_a_gevent_pool(monkeypatch):
+    monkeypatch.setattr("kombu.utils.compat.detect_environment", lambda: "gevent")
+
+    with pytest.raises(ImproperlyConfigured, match="gevent"):
+        Threads()

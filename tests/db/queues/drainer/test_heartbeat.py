@@ -2,12 +2,15 @@
 
 import threading
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 from django.core.management import call_command
+from django.db import connection
+from django.db.backends.signals import connection_created
 from django.db.models.functions import Now
 
-from queues import heartbeat
+from queues import heartbeat, tasks
 from queues.conf import conf
 from queues.models import ServiceInstance
 from tests.support.busy import call_every_second
@@ -82,3 +85,42 @@ def test_pool_processes_are_forgotten_before_their_worker():
     heartbeat.delete_stale()
 
     assert ServiceInstance.objects.get().pk == worker
+
+
+def make_celery_worker(*, processes=1, max_concurrency=None):
+    """Return the heartbeat thread of an idle Celery worker, which stops after its first heartbeat."""
+    controller = Mock(hostname="celery@host", concurrency=1, max_concurrency=max_concurrency)
+    controller.app.amqp.queues.consume_from = conf().get_celery_queues()
+    controller.pool.num_processes = processes
+    worker = heartbeat.CeleryWorker(controller)
+    worker.stopping = Mock(**{"wait.side_effect": [False, True]})
+    return worker
+
+
+@pytest.mark.django_db
+def test_worker_that_has_scaled_to_zero_is_not_busy():
+    make_celery_worker(processes=0, max_concurrency=4).beat()
+
+    assert ServiceInstance.objects.get().metadata["is_busy"] is False
+
+
+@pytest.mark.django_db(transaction=True)
+def test_main_process_opens_no_connection_pool_that_its_children_would_inherit(monkeypatch):
+    pools = []
+
+    def record_pool(connection, **_):
+        pools.append(connection.pool)
+
+    connection.close()
+    connection_created.connect(record_pool)
+    with monkeypatch.context() as patch:
+        patch.setitem(connection.settings_dict["OPTIONS"], "pool", True)
+        patch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
+        tasks.create_partitions()
+        worker = make_celery_worker()
+        worker.start()
+        worker.join(TIMEOUT)
+    connection_created.disconnect(record_pool)
+
+    assert set(pools) == {None}
+    assert ServiceInstance.objects.filter(pk=worker.id).exists()
