@@ -4,13 +4,14 @@ A run waits if its plan has `wait_seconds`. It starts by waiting, continues as a
 and waits again if the error returns. The caller of each function that takes a run has locked it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from uuid import UUID
 
 import structlog
-from django.db.models import Exists, F, OuterRef
-from django.db.models.functions import Now
+from django.db.models import Exists, F, OuterRef, Q, Value
+from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor, record
@@ -18,7 +19,8 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.db import fetch_all
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
-from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.reasons import ItemReason, StopReason
 from deadletters.recovery import patching, store
 from deadletters.recovery.plan import Plan
@@ -79,15 +81,19 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     assert run.next_probe_at
     now = database_now()
     # Read these first. A letter that fails in between then counts as in flight, or as waiting, but never as neither.
-    in_flight = set(run.items.filter(state=ItemState.SENT).values_list("is_probe", flat=True).distinct())
+    sent = run.items.filter(state=ItemState.SENT)
+    in_flight = sent.exists()
+    # A handler's delay postpones the timeout of a probe, but must not postpone the next probe any further.
+    awaits_probe = sent.filter(Q(delayed_until=None) | Q(sent_at__gt=now - MAX_INTERVAL), is_probe=True).exists()
     store.withdraw_blocked_items(run.pk)
     return_failed_items(run, sent_before=now)
 
     if run.items.filter(state=ItemState.RECOVERED, is_probe=True, sent_at__gte=run.waiting_since).exists():
+        _sort_streams(run)
         _end_wait(run, cleared_at=now)
         _record(run, "run_continue", probes=run.probe_count)
         return True
-    if True in in_flight or now < min(run.next_probe_at, run.wait_ends_at):
+    if awaits_probe or now < min(run.next_probe_at, run.wait_ends_at):
         return False
     if not run.items.filter(state=ItemState.WAITING).exists():
         if not in_flight:
@@ -140,16 +146,45 @@ def hold_unsent_letters(run: RecoveryRun) -> int:
     letters = DeadLetter.objects.filter(pk__in=items.values("dead_letter_id"), recovery_status=RecoveryStatus.PENDING)
     # A letter that an operator has changed since it joined the run follows that decision.
     unchanged = letters.filter(Exists(items.filter(dead_letter_id=OuterRef("pk"), row_version=OuterRef("row_version"))))
-    DeadLetter.objects.filter(pk__in=list(unchanged.locked().values_list("pk", flat=True))).update(
+    _hold(unchanged)
+    return items.update(state=ItemState.SKIPPED, reason=ItemReason.HELD_AFTER_WAIT, ended_at=Now())
+
+
+def hold_overdue_letters(letter_ids: Sequence[UUID]) -> list[UUID]:
+    """Hold those of a policy's letters whose wait is over, and return the others.
+
+    A letter can leave its run as a probe, by failing with another terminal error or after its timeout. It then joins
+    another run, but the first deadline still applies, until an operator releases the letter.
+    """
+    expired_probes = RecoveryItem.objects.filter(
+        dead_letter_id=OuterRef("pk"),
+        is_probe=True,
+        state__in=[ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY],
+        run__kind=RunKind.SCHEDULE,
+        run__wait_ends_at__lte=Now(),
+        sent_at__gt=Coalesce(OuterRef("decided_at"), Value(datetime.fromtimestamp(0, UTC))),
+    )
+    held = _hold(DeadLetter.objects.filter(Exists(expired_probes), pk__in=letter_ids))
+    return [letter_id for letter_id in letter_ids if letter_id not in held]
+
+
+def _hold(letters: DeadLetterQuerySet) -> set[UUID]:
+    letter_ids = set(letters.locked().values_list("pk", flat=True))
+    DeadLetter.objects.filter(pk__in=letter_ids).update(
         recovery_status=RecoveryStatus.HELD, next_recovery_at=None, row_version=F("row_version") + 1
     )
-    return items.update(state=ItemState.SKIPPED, reason=ItemReason.HELD_AFTER_WAIT, ended_at=Now())
+    return letter_ids
+
+
+def _sort_streams(run: RecoveryRun) -> None:
+    fetch_all("SELECT deadletters_sort_streams(%s)", [run.pk])
 
 
 def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     assert run.waiting_since
     plan = replace(plan, deadline_seconds=min(plan.deadline_seconds, int(MAX_INTERVAL.total_seconds())))
     next_probe_at = now + get_interval(now - run.waiting_since)
+    _sort_streams(run)
     candidates = fetch_all("SELECT deadletters_find_probes(%s, %s)", [run.pk, MAX_CANDIDATES])
     if not candidates:  # Every letter is behind one that is not in this run, and may yet be recovered.
         store.update_run(run.pk, next_probe_at=next_probe_at)

@@ -36,7 +36,7 @@ from deadletters.models import (
 )
 from deadletters.policies.apply import ScanResult
 from deadletters.policies.decisions import Decision, apply_policies, decide
-from deadletters.recovery import services, snapshot
+from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
 from queues.store.controls import database_now
 
@@ -212,7 +212,7 @@ def _add_to_waiting_runs(ids: Sequence[UUID], now: datetime) -> None:
     groups = GroupFingerprint.objects.filter(
         fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
     )
-    letters = DeadLetter.objects.filter(pk__in=ids)
+    letters = DeadLetter.objects.filter(pk__in=probes.hold_overdue_letters(ids))
     letters.update(next_recovery_at=now + UNGROUPED_DELAY)  # Applies to those that cannot be added yet.
     by_run = defaultdict(list)
     for letter_id, source, group_id in letters.values_list("pk", "source_table", Subquery(groups.values("group_id"))):
@@ -261,7 +261,9 @@ def postpone_letters_in_runs(ids: Sequence[UUID], now: datetime) -> list[UUID]:
         run__state=RunState.READY, run__kind__in=[RunKind.SCHEDULE, RunKind.REPLAY]
     )
     items = RecoveryItem.objects.filter(is_active, dead_letter_id__in=ids, state=ItemState.WAITING)
-    in_runs = set(items.values_list("dead_letter_id", flat=True))
+    # A run skips a letter that has changed since it joined.
+    version = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")).values("row_version")
+    in_runs = set(items.filter(row_version=Subquery(version)).values_list("dead_letter_id", flat=True))
     DeadLetter.objects.filter(pk__in=in_runs).update(next_recovery_at=now + RECHECK_DELAY)
     return [letter_id for letter_id in ids if letter_id not in in_runs]
 

@@ -5,7 +5,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, connection, transaction
-from django.db.models import Count, Max, QuerySet
+from django.db.models import Count, Max, OuterRef, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 
@@ -136,6 +136,9 @@ def add_letters(run: RecoveryRun, letter_ids: Sequence[UUID]) -> None:
     # One query for each state, because the index on positions starts with the state.
     last = max(run.items.filter(state=state).aggregate(at=Max("position"))["at"] or 0 for state in ItemState)
     items = run.items.filter(dead_letter_id__in=letter_ids)
+    # A letter that an operator has changed is due again, so its item takes the new version.
+    letter = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))
+    items.filter(state=ItemState.WAITING).update(cycle=letter.values("cycle"), row_version=letter.values("row_version"))
     replaced, _ = items.filter(state=ItemState.SKIPPED).delete()
     if new_ids := set(letter_ids) - set(items.values_list("dead_letter_id", flat=True)):
         count, _ = _insert_items(run, Letters(ids=list(new_ids)), after=last)

@@ -1,10 +1,35 @@
 -- Choose the probes of a run that waits for its canary, and put its failed items back. See recovery/probes.py.
 
+-- Sorts the waiting items of each stream into the order of their letters, because an earlier letter can join a run late.
+-- The stream keeps its positions in the run. Locks: items. The caller has locked the run.
+CREATE FUNCTION deadletters_sort_streams(p_run uuid) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
+DECLARE
+    v_positions jsonb := (
+        SELECT jsonb_object_agg(item.id, item.new_position)
+          FROM (SELECT array_agg(i.item_id ORDER BY i.position) AS ids,
+                       array_agg(i.position ORDER BY i.position) AS positions,
+                       array_agg(i.item_id ORDER BY l.queue_position NULLS FIRST, l.first_dead_lettered_at, i.position)
+                           AS sorted_ids
+                  FROM deadletters_recovery_items i
+                 CROSS JOIN LATERAL (
+                       SELECT d.source_table, d.perspective_name, d.first_dead_lettered_at,
+                              (d.source_row ->> 'position')::bigint AS queue_position
+                         FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
+                 WHERE i.run_id = p_run AND i.state = 'waiting' AND i.stream_id IS NOT NULL
+                 GROUP BY i.stream_id, l.source_table, l.perspective_name) stream
+         CROSS JOIN LATERAL unnest(stream.sorted_ids, stream.positions) AS item(id, new_position)
+         WHERE stream.ids <> stream.sorted_ids);
+BEGIN
+    UPDATE deadletters_recovery_items SET position = (v_positions ->> item_id::text)::bigint
+     WHERE item_id = ANY (ARRAY(SELECT jsonb_object_keys(v_positions)::uuid));
+END $$;
+
 -- Returns up to p_limit waiting items that may be sent as probes: those whose letter is first among the unresolved
 -- letters of its stream. Items that have never been sent come first, and then the one that was sent longest ago.
 -- Their order is otherwise random, because letters that can never succeed tend to be next to each other.
 --
--- Checks the order of 10,000 streams at most. Takes no locks.
+-- Call deadletters_sort_streams first. Checks the order of 10,000 streams at most. Takes no locks.
 CREATE FUNCTION deadletters_find_probes(p_run uuid, p_limit integer) RETURNS SETOF uuid
 LANGUAGE sql STABLE SET jit = off AS $$
     SELECT i.item_id
@@ -24,7 +49,7 @@ LANGUAGE sql STABLE SET jit = off AS $$
               AND earlier.recovery_status IN (
                   {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}})
               AND coalesce(deadletters_stream_position(earlier) < (l.source_row ->> 'position')::bigint,
-                           earlier.dead_lettered_at < l.dead_lettered_at)
+                           earlier.first_dead_lettered_at < l.first_dead_lettered_at)
            OFFSET 0)
      LIMIT p_limit
 $$;
@@ -35,6 +60,7 @@ $$;
 -- A probe returns with any error that may pass, because an outage often changes its error. Another item returns only
 -- with the same error, and moves to the end of the run with its stream, so that letters that can never succeed do not
 -- hold up the others. No item returns if its letter has since been sent by someone else, closed, or given a warning.
+-- Nor does an operator's run take back a letter that has been triaged since, for example muted.
 --
 -- p_sent_before: leave the items that were sent since this time.
 -- Returns the number of items. Locks: letters, skipping locked ones, then items. The caller has locked the run.
@@ -46,26 +72,35 @@ DECLARE
     v_streams uuid[];
     v_count integer;
 BEGIN
-    WITH failed AS MATERIALIZED (
-        SELECT i.item_id, i.is_probe, i.state <> 'skipped' AND NOT i.is_probe AS was_charged, l.*
+    WITH candidates AS MATERIALIZED (
+        SELECT i.item_id, i.state, i.is_probe, i.state <> 'skipped' AND NOT i.is_probe AS was_charged, l.*
           FROM deadletters_recovery_items i
          CROSS JOIN LATERAL (
-               SELECT l.dead_letter_id, l.cycle, l.row_version FROM wh_dead_letters l
+               SELECT l.dead_letter_id, l.cycle, l.row_version,
+                      CASE WHEN i.state = 'skipped' THEN (SELECT deadletters_blocking_letter(l)) END AS blocker_id
+                 FROM wh_dead_letters l
                 WHERE l.dead_letter_id = i.dead_letter_id
                   AND l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
                   AND CASE i.state
                       WHEN 'failed_again' THEN l.current_item_id = i.item_id
                       WHEN 'failed_differently'
                           THEN l.current_item_id = i.item_id AND l.cause IN ('attempts_exhausted', 'imported')
-                      ELSE l.cycle = i.cycle AND EXISTS (
-                           SELECT FROM deadletters_blocking_letter(l) AS blocker(id)
-                             JOIN deadletters_recovery_items b ON b.dead_letter_id = blocker.id AND b.run_id = p_run
-                            WHERE b.state = 'waiting' OR b.state = 'failed_again' AND b.sent_at < p_sent_before) END
+                      ELSE l.cycle = i.cycle AND EXISTS (SELECT FROM deadletters_blocking_letter(l)) END
+                  AND (v_run.kind <> 'manual' OR NOT EXISTS (
+                       SELECT FROM deadletters_operator_actions a
+                        WHERE a.dead_letter_id = l.dead_letter_id AND a.action = 'triage'
+                          AND a.at > coalesce(i.sent_at, i.ended_at)))
                   AND deadletters_get_warnings(l.dead_letter_id) <@ v_run.warnings
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
          WHERE i.run_id = p_run AND i.state IN ('failed_again', 'failed_differently', 'skipped')
            AND (i.state = 'failed_again' OR i.state = 'failed_differently' AND i.is_probe OR i.reason = 'stream_blocked')
            AND (i.sent_at < p_sent_before) IS NOT FALSE
+    ), failed AS MATERIALIZED (
+        -- A blocked item returns only with its blocker. Otherwise it would be skipped and returned without end.
+        SELECT * FROM candidates c
+         WHERE c.state <> 'skipped' OR c.blocker_id IN (SELECT dead_letter_id FROM candidates WHERE state <> 'skipped')
+            OR (SELECT b.state FROM deadletters_recovery_items b
+                 WHERE b.dead_letter_id = c.blocker_id AND b.run_id = p_run) = 'waiting'
     ), refunded AS (
         UPDATE wh_dead_letters l SET recovery_attempts = greatest(l.recovery_attempts - 1, 0)
          WHERE v_run.kind = 'schedule'

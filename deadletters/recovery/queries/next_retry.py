@@ -80,7 +80,10 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
     if row is None or row.decision is Decision.INACTIVE:
         return None
     waiting_items = RecoveryItem.objects.filter(
-        dead_letter_id=letter.pk, state=ItemState.WAITING, run__state__in=[RunState.RUNNING, RunState.PAUSED]
+        dead_letter_id=letter.pk,
+        row_version=letter.row_version,  # A run skips a letter that has changed.
+        state=ItemState.WAITING,
+        run__state__in=[RunState.RUNNING, RunState.PAUSED],
     )
 
     if waiting_items.exists():

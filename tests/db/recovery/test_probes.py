@@ -14,6 +14,8 @@ from deadletters.connectors.receipts import confirm_recovery
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.filters.selection import Letters
 from deadletters.groups.refingerprint import update_groups
+from deadletters.groups.services import change_group
+from deadletters.letters.services import change_letter, recover
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -30,10 +32,11 @@ from deadletters.models import (
 )
 from deadletters.models.reasons import StopReason
 from deadletters.parsing.patches import Patch
+from deadletters.policies.apply import process_updates
 from deadletters.recovery import probes, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.waits import WaitKind, get_wait
-from queues import Terminal, handles, on_dead_letter, send
+from queues import Delay, Terminal, handles, on_dead_letter, send
 from queues.core.outcomes import Cause
 from queues.models import InboxMessage
 from queues.schedule import create_database_entries
@@ -78,6 +81,17 @@ def start_waiting(request, operator, orders):
 
 def count_letters(status):
     return DeadLetter.objects.filter(recovery_status=status).count()
+
+
+def run_for_minutes(minutes):
+    for _ in range(minutes):
+        pass_time(timedelta(minutes=1))
+        process_updates(seconds=5)
+        run_schedule()
+
+
+def get_letter_id(payload):
+    return DeadLetter.objects.get(envelope__event_data=payload).pk
 
 
 def fail_messages(payloads, stream=None):
@@ -418,3 +432,115 @@ def test_wait_lasts_as_long_as_the_setting_says(orders, settings):
     dead_letter_messages(1)
     run_schedule()
     assert RecoveryRun.objects.get().plan == replace(WAITING_PLAN, wait_seconds=60).as_json()
+
+
+def test_retry_now_sends_a_letter_that_waits_in_a_run(orders, start_waiting, lead):
+    fail_messages(["a1", "a2"], "a")
+    start_waiting()
+    change_letter(
+        dead_letter_id=get_letter_id("a2"), user=lead, changes={"operator_disposition": Disposition.RETRY_NOW}
+    )
+    run_schedule()
+    assert orders.payloads == ["a1", "a2"]
+
+
+@pytest.mark.parametrize("action", ["recover", "hold and release"])
+def test_policy_keeps_waiting_for_letters_that_an_operator_has_changed(orders, lead, action):
+    create_waiting_policy()
+    fail_messages([1, 2, 3])
+    run_schedule()
+    if action == "recover":
+        recover(dead_letter_id=get_letter_id(1), user=lead)
+        settle()
+    else:
+        for disposition in (Disposition.HOLD_INDEFINITELY, Disposition.NONE):
+            change_group(
+                group_id=FailureGroup.objects.get().pk, user=lead, changes={"operator_disposition": disposition}
+            )
+            process_updates(seconds=5)
+    run_schedule()
+    orders.fix()
+    run_for_minutes(2)
+    assert count_letters(RecoveryStatus.RECOVERED) == 3
+
+
+def test_letter_that_is_muted_during_its_probe_is_not_sent_again(orders, start_waiting, lead):
+    fail_messages([1])
+    run = start_waiting()
+    pass_time(probes.MIN_INTERVAL)
+    dispatch_runs(5)
+    change_letter(dead_letter_id=get_letter_id(1), user=lead, changes={"muted_until": run.wait_ends_at})
+    settle()
+    orders.fix()
+    skip_to_next_probe(run)
+    assert orders.payloads == []
+
+
+def test_first_letter_of_a_stream_is_probed_first_although_it_joined_last(orders, lead):
+    create_waiting_policy()
+    fail_messages(["a1", "a2", "a3"], "a")
+    for disposition in (Disposition.HOLD_INDEFINITELY, Disposition.NONE):
+        change_letter(dead_letter_id=get_letter_id("a1"), user=lead, changes={"operator_disposition": disposition})
+        run_schedule()
+    orders.fix()
+    run_for_minutes(1)
+    assert orders.payloads == ["a1", "a2", "a3"]
+
+
+def test_imported_letter_stays_first_in_its_stream_if_the_error_returns(settings, operator):
+    connector = configure_memory_connector(settings, {"RECEIPTS": True})
+    for body in (b"1", b"2", b"3"):
+        connector.add(stream="a", body=body)
+    run_id = start_run(operator, plan=replace(WAITING_PLAN, canary=1, stop_failures=1))
+    settle()
+    confirm_recovery(connector.redelivered[0].token)
+    settle()
+    connector.fail_again(connector.redelivered[1])
+    settle()
+    skip_to_next_probe(RecoveryRun.objects.get(pk=run_id))
+    assert [message.body for message in connector.redelivered] == [b"1", b"2", b"2"]
+
+
+def test_run_finishes_if_the_letter_that_blocks_a_stream_has_left_it(handlers, lead):
+    orders = OrderHandler(after_death="hold")
+    fail_messages(["a1"], "a")
+    move_with_sql(send("test.N", "a2", stream="a").message_id)
+    fail_messages(["other"])
+    run = RecoveryRun.objects.get(pk=start_run(lead, plan=WAITING_PLAN))
+    for _ in range(2):  # The order of probes is random.
+        if orders.payloads[-1] != "a1":
+            pass_time(probes.MIN_INTERVAL)
+            dispatch_runs(5)
+            drain_inbox()
+    recover(dead_letter_id=get_letter_id("a1"), user=lead)
+    drain_inbox()
+    orders.fix("a1")
+    skip_to_next_probe(run)
+    assert (run.state, item_counts(run.pk)) == (RunState.FINISHED, {"recovered": 1, "failed_again": 1, "skipped": 1})
+
+
+def test_delayed_probe_delays_the_next_for_ten_minutes_at_most(orders, start_waiting):
+    dead_letter_messages(3)
+    run = start_waiting()
+    orders.error = lambda _message: Delay(timedelta(hours=6))
+    skip_to_next_probe(run)
+    orders.fix()
+    pass_time(probes.MAX_INTERVAL)
+    settle()
+    assert item_counts(run.pk) == {"recovered": 2, "sent": 1}
+
+
+def test_first_deadline_applies_to_a_letter_whose_probes_keep_leaving_their_runs(orders, lead):
+    create_waiting_policy(cause=Cause.TERMINAL)
+    errors = [type(name, (Terminal,), {}) for name in ("Refused", "Reset")]
+    orders.error = lambda message: errors[len(orders.payloads) % 2](message)
+    fail_messages([1])
+    run_for_minutes(2)
+    pass_time(timedelta(days=1))
+    run_for_minutes(2)
+    assert count_letters(RecoveryStatus.HELD) == 1
+
+    change_letter(dead_letter_id=get_letter_id(1), user=lead, action="release")
+    orders.fix()
+    run_for_minutes(1)
+    assert count_letters(RecoveryStatus.RECOVERED) == 1

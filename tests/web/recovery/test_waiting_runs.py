@@ -59,6 +59,15 @@ def test_group_shows_the_wait_that_an_operator_chose_until_the_error_clears(page
     assert "Next probe" not in get_facts(header)
 
 
+def test_group_does_not_say_that_the_error_cleared_if_letters_failed_again(page, orders):
+    run_schedule()
+    orders.fix()
+    orders.fails = lambda _payload: len(orders.payloads) > 1
+    pass_time(timedelta(minutes=1))
+    settle()
+    assert "2 letters failed again" in get_text(get_header(page), ".waiting-run h2")
+
+
 def test_group_says_why_a_wait_ended(page, orders):
     run_schedule()
     pass_time(timedelta(days=1))
