@@ -37,7 +37,7 @@ from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from queues import periodic, schedule, wakeups
 from queues.conf import conf
 from queues.models import ServiceInstance
-from queues.tasks import queues_task, run_due, run_due_after
+from queues.tasks import poll_and_wait, poll_or_merge, queues_task
 
 IMPORT_TASK = "deadletters.import_letters"
 INDEX_SECONDS = 3
@@ -171,18 +171,18 @@ def dispatch_runs(task: Task) -> None:
     if advance_runs():
         wakeups.send(DISPATCHER)
     if not task.request.called_directly:
-        run_due_after(task, conf().poll_interval_seconds)  # The ticks may be waiting behind many of these tasks.
+        poll_and_wait(task, conf().poll_interval_seconds)  # The ticks may be waiting behind many of these tasks.
 
 
 @queues_task(name=IMPORT_TASK)
 def run_due_imports(task: Task, _name: str | None = None) -> None:
     """Receive an earlier version's task, which could name a connector."""
-    run_due(task)
+    poll_or_merge(task)
 
 
 # The schedule's task is only a wake-up: its entry decides whether a scan is due. The other names are obsolete.
 for _name in {SCHEDULER.task, *schedule.get_obsolete_tasks("deadletters")} - {DISPATCHER.task, IMPORT_TASK}:
-    queues_task(name=_name)(run_due)
+    queues_task(name=_name)(poll_or_merge)
 
 schedule.ENTRIES.append(RECOVERY_SCHEDULE)
 periodic.PROVIDERS.insert(0, list_work)

@@ -115,19 +115,19 @@ def tick(task: Task) -> None:
     if task.request.called_directly or _get_age("tick") >= periodic.TICK_PRECISION.total_seconds():
         periodic.record_tick()
         _last_times["tick"] = time.monotonic()
-    run_due(task)
+    poll_or_merge(task)
 
 
-def run_due(task: Task) -> None:
+def poll_or_merge(task: Task) -> None:
     """Poll. A backlog of tasks that call this is merged, and takes a few queries a second."""
     if task.request.called_directly or task.request.is_eager or _get_age("poll") >= MERGE_SECONDS:
-        run_due_after(task, 0)
+        poll_and_wait(task, 0)
     else:
         role = schedule.get_tick().role
         wakeups.send(wakeups.Wakeup(task=wakeups.RUN_DUE_TASK, role=role, delay_seconds=MERGE_SECONDS))
 
 
-def run_due_after(task: Task, seconds: float) -> None:
+def poll_and_wait(task: Task, seconds: float) -> None:
     """Poll and wait for the periodic work, unless this process has polled within `seconds`."""
     if _get_age("poll") >= seconds:
         celery_queues = _get_celery_queues(task)
@@ -137,7 +137,7 @@ def run_due_after(task: Task, seconds: float) -> None:
 
 # An earlier version's tasks may still be in the broker, or come from a beat that has not been restarted.
 for _name in (wakeups.RUN_DUE_TASK, *schedule.get_obsolete_tasks("queues")):
-    queues_task(name=_name)(run_due)
+    queues_task(name=_name)(poll_or_merge)
 
 
 def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:

@@ -10,7 +10,7 @@ from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, Recover
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.outcomes import Cause
-from queues.core.sources import INBOX, OUTBOX
+from queues.core.sources import INBOX, SOURCES
 from queues.store.controls import database_now
 from queues.testing import drain
 from tests.support.scheduling import scan
@@ -33,7 +33,7 @@ def pass_time(duration: timedelta) -> None:
 def settle() -> None:
     """Dispatch and deliver until nothing more happens without time passing."""
     dispatch_runs(5)
-    while drain(INBOX).messages or drain(OUTBOX).messages:
+    while any(drain(source).messages for source in SOURCES):
         dispatch_runs(5)
 
 

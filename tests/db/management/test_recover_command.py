@@ -10,8 +10,9 @@ import pytest
 from django.db import transaction
 
 from deadletters.filters.selection import Letters
+from deadletters.groups.refingerprint import update_groups
 from deadletters.management.subcommands.base import SystemUser
-from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
+from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.progress import STATE_LABELS
@@ -325,3 +326,13 @@ def test_output_is_masked(fail_messages):
     outputs = [result, run("runs", "items", parse_json_lines(result)[0]["run_id"]), run("list"), run("list", "--json")]
 
     assert not any("hunter2!" in output.out + output.err for output in outputs)
+
+
+def test_documented_command_waits_for_the_error_to_clear(fail_messages):
+    fail_messages(3)
+    update_groups()
+    run("recover", "--all", "--group", str(FailureGroup.objects.get().pk), "--wait-seconds", "86400", "--yes")
+    dispatch_runs(5)
+
+    waiting = RecoveryRun.objects.get()
+    assert (waiting.is_waiting_for_canary, waiting.probe_count) == (True, 1)

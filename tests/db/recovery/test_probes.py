@@ -13,6 +13,7 @@ from deadletters.alerts.services import check_rules
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.filters.selection import Letters
+from deadletters.groups.merging import merge_groups
 from deadletters.groups.refingerprint import update_groups
 from deadletters.groups.services import change_group
 from deadletters.letters.services import change_letter, recover
@@ -35,12 +36,16 @@ from deadletters.parsing.patches import Patch
 from deadletters.policies.apply import process_updates
 from deadletters.recovery import probes, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.queries.runs import list_waiting_runs
 from deadletters.recovery.waits import WaitKind, get_wait
-from queues import Delay, Terminal, handles, on_dead_letter, send
+from queues import Delay, Terminal, append_event, handles, on_dead_letter, send
 from queues.core.outcomes import Cause
+from queues.core.sources import PERSPECTIVES
 from queues.models import InboxMessage
 from queues.schedule import create_database_entries
+from queues.testing import drain
 from tests.support.connectors import configure_memory_connector
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
 from tests.support.rows import move_with_sql
 from tests.support.runs import ALL_LETTERS, OrderHandler, dead_letter_messages, drain_inbox, item_counts, start_run
 from tests.support.scheduling import scan
@@ -544,3 +549,53 @@ def test_first_deadline_applies_to_a_letter_whose_probes_keep_leaving_their_runs
     orders.fix()
     run_for_minutes(1)
     assert count_letters(RecoveryStatus.RECOVERED) == 1
+
+
+def test_remote_source_is_probed_through_its_own_worker():
+    worker = RemoteWorker()
+    create_waiting_policy(source=worker.source, message_type="billing.*", cause=Cause.IMPORTED)
+    for number in range(3):
+        worker.fail(id=f"task-{number}")
+    run_schedule()
+    run = RecoveryRun.objects.get()
+    (first,) = worker.claim()
+    for _ in range(2):  # A record can arrive twice.
+        worker.send(acknowledgement(first), failure(record_id="again", id=first["id"], token=first["token"]))
+    skip_to_next_probe(run)
+
+    (second,) = worker.claim()
+    worker.send(acknowledgement(second), receipt(second["token"]))
+    settle()
+    assert sorted([second["id"], *(each["id"] for each in worker.claim())]) == ["task-0", "task-1", "task-2"]
+
+
+def test_perspective_continues_its_streams_when_the_error_clears(project):
+    totals = project(max_attempts=1)
+    totals["raises"][1] = ConnectionError("down")
+    create_waiting_policy(source=PERSPECTIVES)
+    for stream in "aabb":
+        append_event(stream, "test.Happened", {})
+    drain(PERSPECTIVES)
+    run_schedule()
+    run = RecoveryRun.objects.get()
+    assert (run.probe_count, item_counts(run.pk)) == (1, {"waiting": 2})
+
+    totals["raises"].clear()
+    skip_to_next_probe(run)
+    assert (len(totals["applied"]), item_counts(run.pk)) == (4, {"recovered": 2})
+
+
+def test_runs_of_merged_groups_keep_waiting(orders, lead):
+    create_waiting_policy()
+    fail_messages([1, 2])
+    orders.error = KeyError
+    fail_messages([3, 4])
+    run_schedule()
+    target, other = FailureGroup.objects.all()
+    merge_groups(target_id=target.pk, merged_ids=[other.pk], user=lead)
+    assert len(list_waiting_runs(target.pk, None, timezone.now())) == 2
+
+    orders.fix()
+    pass_time(probes.MIN_INTERVAL)
+    run_schedule()
+    assert sorted(orders.payloads) == [1, 2, 3, 4]

@@ -141,7 +141,8 @@ def test_large_columns_are_not_loaded(page):
         page.get("/letters/", {"q": "no such", "subject": "order:42"})
         page.get("/letters/")
 
-    sql = " ".join(query["sql"] for query in queries)
+    sql = " ".join(query["sql"] for query in queries if "wh_dead_letters" in query["sql"])
+    assert sql
     for column in ("envelope", "error_text", "metadata", "source_row", "failure_detail"):
         assert f'"{column}"' not in sql
 
