@@ -193,6 +193,7 @@ def test_wait_ends_with_a_reason_and_loses_nothing(orders, start_waiting):
     assert (RecoveryRun.objects.count(), len(orders.payloads)) == (1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("successes", [3, 170], ids=["early", "after most letters have succeeded"])
 def test_run_waits_again_within_its_deadline_if_the_error_returns(orders, start_waiting, successes):
     dead_letter_messages(200)
@@ -232,6 +233,7 @@ def test_blocked_stream_keeps_its_order_if_the_error_returns(handlers, operator)
     assert (orders.payloads, run.state) == (["a1", "a2", "a3"], RunState.FINISHED)
 
 
+@pytest.mark.slow
 def test_many_letters_that_can_never_succeed_do_not_hold_up_the_others(orders, start_waiting):
     dead_letter_messages(60)
     run = start_waiting()
