@@ -24,7 +24,7 @@ MAX_LISTED_LETTERS = 10
 
 
 class WaitKind(models.TextChoices):
-    """What a run waits for."""
+    """The reason for which a run sends nothing."""
 
     START = "start", _("Waiting for its start time")
     CANARY = "canary", _("Waiting for the canary: %(count)s without an outcome")
