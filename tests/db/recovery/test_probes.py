@@ -49,6 +49,7 @@ from tests.support.protocol import RemoteWorker, acknowledgement, failure, recei
 from tests.support.rows import move_with_sql
 from tests.support.runs import ALL_LETTERS, OrderHandler, dead_letter_messages, drain_inbox, item_counts, start_run
 from tests.support.scheduling import scan
+from tests.support.triage import set_disposition
 from tests.support.waiting import (
     WAITING_PLAN,
     create_waiting_policy,
@@ -601,3 +602,16 @@ def test_runs_of_merged_groups_keep_waiting(orders, lead):
     pass_time(probes.MIN_INTERVAL)
     run_schedule()
     assert sorted(orders.payloads) == [1, 2, 3, 4]
+
+
+def test_releasing_a_letter_after_its_wait_starts_another(orders):
+    create_waiting_policy()
+    dead_letter_messages(1)
+    run_schedule()
+    pass_time(timedelta(days=1))
+    settle()
+
+    orders.fix()
+    set_disposition(DeadLetter.objects.get(recovery_status=RecoveryStatus.HELD).pk, Disposition.NONE)
+    run_schedule()
+    assert count_letters(RecoveryStatus.RECOVERED) == 1
