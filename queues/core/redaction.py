@@ -8,7 +8,9 @@ The MASK_KEYS and MASK_PATTERNS settings add to the built-in rules.
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
+from hashlib import sha256
 from os.path import commonprefix
+from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
@@ -46,6 +48,7 @@ _TRUNCATION_MARGIN = 4_000
 """How many characters beyond the limit `mask_and_truncate` reads to recognise a secret that crosses it."""
 _MAX_DECODINGS = 3
 """How many layers of percent-encoding are searched. A URL gains a layer each time it is nested in another URL."""
+_SOURCE = Path(__file__).read_bytes()
 
 
 def _any_of(keys: Iterable[str]) -> str:
@@ -132,6 +135,7 @@ class _Rules:
 
     def __init__(self, extra_keys: Iterable[str], extra_patterns: Iterable[str]) -> None:
         keys = DEFAULT_KEYS | {normalize_key(key) for key in extra_keys}
+        self.version = sha256(_SOURCE + repr((sorted(keys), extra_patterns)).encode()).hexdigest()[:12]
         self.whole_words = tuple(f"_{key}" for key in keys)
         suffixes = (key.replace("_", "").removesuffix("s") for key in keys)
         self.suffixes = tuple(suffix for suffix in suffixes if len(suffix) >= _MIN_SUFFIX_LENGTH)
@@ -161,6 +165,11 @@ def _get_rules() -> _Rules:
     # `queues.conf` validates these settings. It cannot be used here, because it masks its own error messages.
     options = getattr(settings, "QUEUES", {}) if settings.configured else {}
     return _compile_rules(tuple(options.get("MASK_KEYS", ())), tuple(options.get("MASK_PATTERNS", ())))
+
+
+def get_rules_version() -> str:
+    """Return a short hash that changes with the built-in rules and the settings, and is equal in all processes."""
+    return _get_rules().version
 
 
 def normalize_key(key: str) -> str:
