@@ -72,6 +72,7 @@ nav:
           - how-to/webhook.md
           - how-to/import-file.md
           - how-to/subject-rules.md
+          - how-to/decoders.md
           - how-to/receipts.md
       - Run in production:
           - how-to/install.md

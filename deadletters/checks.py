@@ -20,6 +20,7 @@ from deadletters.alerts.channels import is_valid_url
 from deadletters.conf import conf
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
+from deadletters.parsing.decoders import check_decoders
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
 
@@ -42,6 +43,7 @@ def check_settings(**_: Any) -> list[CheckMessage]:
     """Load the settings at startup, so that an invalid value raises InvalidSetting immediately."""
     conf()
     get_connectors()
+    check_decoders()
     return []
 
 

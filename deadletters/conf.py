@@ -44,6 +44,9 @@ class Conf:
     subject_rules: Sequence[Mapping[str, str]] = ()
     """`{"subject": type, "id": JMESPath expression}`, optionally limited by `type` and `source` patterns."""
 
+    decoders: Sequence[Mapping[str, str]] = ()
+    """`{"decoder": dotted path}` with `content_type`, `source` or `type` patterns, and optionally a `version`."""
+
     observation_seconds: float = 120
     """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
 
@@ -73,6 +76,7 @@ class Conf:
         _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
         _check_seconds("WAIT_SECONDS", self.wait_seconds, MAX_WAIT_SECONDS)
         _check_subject_rules(self.subject_rules)
+        _check_decoders(self.decoders)
         if not isinstance(self.connectors, Mapping):
             raise InvalidSetting("CONNECTORS", type(self.connectors), "a dictionary of connectors by name")
         _check_seconds("SECTION_TIMEOUT_SECONDS", self.section_timeout_seconds, MAX_SECTION_TIMEOUT_SECONDS)
@@ -126,6 +130,25 @@ def _check_subject_rules(rules: object) -> None:
             jmespath.compile(rule["id"])
         except JMESPathError as error:
             raise InvalidSetting(f'{name}["id"]', rule["id"], f"a JMESPath expression: {error}") from error
+
+
+def _check_decoders(entries: object) -> None:
+    if not isinstance(entries, list | tuple):
+        raise InvalidSetting("DECODERS", entries, "a list of dictionaries")
+    conditions = {"content_type", "source", "type"}
+    for index, entry in enumerate(entries):
+        name = f"DECODERS[{index}]"
+        if not (
+            isinstance(entry, Mapping)
+            and {"decoder"} <= entry.keys() <= {"decoder", "version", *conditions}
+            and entry.keys() & conditions
+            and all(isinstance(value, str) and value for value in entry.values())
+        ):
+            keys = '"decoder", at least one of "content_type", "source" and "type", and optionally "version"'
+            raise InvalidSetting(name, entry, f"a dictionary of strings: {keys}")
+        if not re.fullmatch(r"[^\s/;]+/[^\s/;]+", entry.get("content_type", "*/*")):
+            expected = "a media type without parameters, such as application/protobuf"
+            raise InvalidSetting(f'{name}["content_type"]', entry["content_type"], expected)
 
 
 def _is_path(value: object) -> bool:

@@ -1,25 +1,19 @@
 """Recognise Celery tasks among the messages of a broker. No serializer other than JSON is ever run."""
 
-import bz2
 import json
 import lzma
-import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from kombu import compression
+import kombu.compression
 
 from deadletters.client.messages import is_task
+from deadletters.parsing import compression
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
 _OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")
-_DECOMPRESSORS: Mapping[str, Callable[[], Any]] = {
-    "application/x-gzip": zlib.decompressobj,
-    "application/x-bz2": bz2.BZ2Decompressor,
-    "application/x-lzma": lzma.LZMADecompressor,
-}
 
 
 def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object) -> tuple[str, str] | None:
@@ -52,11 +46,10 @@ def decompress(headers: Mapping[str, Any], body: bytes) -> bytes:
     """Return a task's body as its worker sees it, or unchanged if it is damaged or too large."""
     if method := headers.get("compression"):
         with suppress(Exception):  # Each library has its own errors.
-            if method not in _DECOMPRESSORS:
-                return bytes(compression.decompress(body, method))  # Brotli or Zstandard, if it is installed.
-            decompressor = _DECOMPRESSORS[method]()
-            content: bytes = decompressor.decompress(body, MAX_DECOMPRESSED_BYTES)
-            return content if decompressor.eof else body
+            if compression.is_compressed(body):
+                return compression.decompress(body, MAX_DECOMPRESSED_BYTES)
+            if (decoder := kombu.compression.get_decoder(method)) is not lzma.decompress:  # It has a second format.
+                return bytes(decoder(body))  # Brotli or Zstandard, if it is installed.
     return body
 
 

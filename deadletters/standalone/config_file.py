@@ -1,4 +1,4 @@
-"""Read connectors and subject rules from the TOML file that DEADLETTERS_CONFIG names."""
+"""Read connectors, subject rules and decoders from the TOML file that DEADLETTERS_CONFIG names."""
 
 import re
 import tomllib
@@ -24,7 +24,7 @@ def read_config_file() -> dict[str, Any]:
         config = _expand(tomllib.loads(Path(path).read_text(encoding="utf-8")))
     except (OSError, ValueError) as error:
         raise SystemExit(f"{VARIABLE}: cannot read {path}: {error}") from None
-    if unknown := config.keys() - {"connectors", "subject_rules", "observation_seconds"}:
+    if unknown := config.keys() - {"connectors", "subject_rules", "decoders", "observation_seconds"}:
         raise SystemExit(f"{VARIABLE}: unknown key {min(unknown)!r} in {path}.")
     connectors = config.get("connectors", {})
     if not isinstance(connectors, dict) or not all(isinstance(table, dict) for table in connectors.values()):
