@@ -8,6 +8,7 @@ from typing import IO
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage
 from deadletters.connectors.records import MESSAGE_FIELDS, read_fields, read_message
+from deadletters.core.lines import UnreadableFile, read_lines
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.outcomes import FailureReason
@@ -63,13 +64,14 @@ def read_batches(file: IO[bytes], *, file_name: str, connector: Connector) -> It
 
 
 def _read_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes]]:
-    file.seek(0)
     limit = 2 * conf().max_payload_bytes  # Leaves room for Base64 and the other keys.
-    for number, line in enumerate(iter(lambda: file.readline(limit), b""), start=1):
-        if len(line) == limit:
-            raise ConnectorError(f"Line {number} has more than {limit:,} bytes.")
-        if line.strip():
+    try:
+        for number, line in read_lines(file):
+            if len(line) >= limit:
+                raise UnreadableFile(f"Line {number} has more than {limit:,} bytes.")
             yield number, line.removeprefix(b"\xef\xbb\xbf")
+    except UnreadableFile as error:
+        raise ConnectorError(f"Nothing was imported. {error}") from error
 
 
 def parse_line(line: bytes) -> ImportedMessage:

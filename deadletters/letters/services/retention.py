@@ -7,7 +7,6 @@ including its unmasked payload. PostgreSQL writes and parses the lines, so numbe
 import gzip
 import json
 import time
-import zlib
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
@@ -18,7 +17,7 @@ from uuid import UUID
 from django.core.exceptions import ValidationError
 from django.core.files.base import ContentFile
 from django.core.files.storage import storages
-from django.db import DataError, IntegrityError, transaction
+from django.db import DataError, IntegrityError, OperationalError, transaction
 from django.db.models import BooleanField, Exists, OuterRef, Q, QuerySet
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Greatest
@@ -28,6 +27,7 @@ from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.core import permissions
 from deadletters.core.db import fetch_all
+from deadletters.core.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
 from deadletters.filters import STATUSES
 from deadletters.models import (
     DeadLetter,
@@ -125,14 +125,19 @@ def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Acto
     """Delete locked letters. The archive is saved before the commit, so a crash can only duplicate it."""
     alias = conf().retention_storage
     sql = "SELECT * FROM deadletters_archive_letters(%s, %s)"
-    lines = dict(fetch_all(sql, [letter_ids, ARCHIVE_VERSION])) if alias else {}
+    lines = {pk: f"{line}\n".encode() for pk, line in fetch_all(sql, [letter_ids, ARCHIVE_VERSION])} if alias else {}
+    costs = {pk: estimate_cost(line) for pk, line in lines.items()}
+    letter_ids = [pk for pk in letter_ids if costs.get(pk, 0) <= MAX_COST]  # The others could not be restored.
     outcomes = fetch_all("SELECT dead_letter_id, outcome FROM deadletters_purge(%s)", [letter_ids])
     deleted = [letter_id for letter_id, outcome in outcomes if outcome == "purged"]
     if not deleted:
         return 0
     details: dict[str, Any] = {"status": status, "letters": len(deleted)}
     if alias:
-        content = gzip.compress("".join(f"{lines[letter_id]}\n" for letter_id in deleted).encode(), compresslevel=6)
+        text = b"".join(lines[letter_id] for letter_id in deleted)
+        content = gzip.compress(text, compresslevel=6)
+        if max(costs[letter_id] for letter_id in deleted) > get_cost_limit(len(content)):
+            content = gzip.compress(text, compresslevel=0)  # Otherwise it would be refused as a decompression bomb.
         name = f"deadletters/{database_now():%Y/%m/%d}/{status}-{uuid7()}.jsonl.gz"
         details["archive"] = storages[alias].save(name, ContentFile(content))
     log.record(actor=actor, action="retention", after=details)
@@ -153,21 +158,25 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     actor = log.authorize(user, permissions.PURGE)
     counts = Counter(restored=0, skipped=0)
     try:
-        with gzip.open(file, "rt", encoding="utf-8", newline="\n") as lines:
-            for line in lines:
-                ((version,),) = fetch_all("SELECT coalesce((%s::jsonb ->> 'version')::integer, 1)", [line])
-                if not 1 <= version <= ARCHIVE_VERSION:
-                    message = (
-                        f"The archive has format version {version}, but this release reads only versions 1 to"
-                        f" {ARCHIVE_VERSION}. Upgrade Deadletters to restore it."
-                    )
-                    raise ValidationError(message, code="unknown_archive_version")
-                columns = json.dumps(_describe_columns(version), default=str)
-                ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, columns])
-                if letter_id:
-                    log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
-                counts["restored" if letter_id else "skipped"] += 1
-    except (gzip.BadGzipFile, zlib.error, EOFError, UnicodeError, DataError, IntegrityError) as error:
+        for _number, content in read_lines(file):
+            line = content.decode()
+            ((version,),) = fetch_all("SELECT coalesce((%s::jsonb ->> 'version')::integer, 1)", [line])
+            if not 1 <= version <= ARCHIVE_VERSION:
+                message = (
+                    f"The archive has format version {version}, but this release reads only versions 1 to"
+                    f" {ARCHIVE_VERSION}. Upgrade Deadletters to restore it."
+                )
+                raise ValidationError(message, code="unknown_archive_version")
+            columns = json.dumps(_describe_columns(version), default=str)
+            ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, columns])
+            if letter_id:
+                log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
+            counts["restored" if letter_id else "skipped"] += 1
+    except UnreadableFile as error:
+        raise ValidationError(f"Nothing was restored. {error}", code="invalid_archive") from error
+    except (UnicodeError, DataError, IntegrityError, OperationalError) as error:
+        if isinstance(error, OperationalError) and not str(getattr(error.__cause__, "sqlstate", "")).startswith("54"):
+            raise  # Class 54 is that of PostgreSQL's limits, such as the depth of JSON.
         message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
     return counts

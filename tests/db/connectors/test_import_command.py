@@ -1,5 +1,6 @@
 """`dead_letters import`, JSON Lines files and the periodic task."""
 
+import gzip
 import json
 
 import pytest
@@ -43,6 +44,14 @@ def test_viewer_may_not_import(memory):
 
     assert shell.run("import", "--as", "vera").code == 1
     assert not DeadLetter.objects.exists()
+
+
+@pytest.mark.parametrize(("megabytes", "expected"), [(0, (0, 1)), (100, (1, 0))])
+def test_compressed_file_is_imported_unless_it_is_a_bomb(tmp_path, megabytes, expected):
+    path = tmp_path / "failed.jsonl.gz"
+    path.write_bytes(gzip.compress(b'{"type": "a", "body": ""}\n') + gzip.compress(b"a" * 10**6) * megabytes)
+
+    assert (shell.run("import", "--file", path).code, DeadLetter.objects.count()) == expected
 
 
 def test_file_is_imported_with_exact_bodies(write_file):

@@ -14,6 +14,7 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.conf import conf
+from deadletters.core import lines
 from deadletters.groups import rollup
 from deadletters.letters.services import retention
 from deadletters.models import (
@@ -206,14 +207,39 @@ def test_storage_error_deletes_nothing(archive_dir):
         gzip.compress(b"[\n"),
         gzip.compress(b'{"version": "x"}'),
         gzip.compress(b"{}")[:-9],
+        gzip.compress(b"[" * 100_000),
+        gzip.compress(b"a" * 1_000_000) * 100,
     ],
-    ids=["not gzip", "no letter", "not JSON", "bad version", "truncated"],
+    ids=["not gzip", "no letter", "not JSON", "bad version", "truncated", "deep", "bomb"],
 )
 def test_invalid_archive_is_rejected(lead, content):
     with pytest.raises(ValidationError) as raised:
         retention.restore_archive(BytesIO(content), user=lead)
 
     assert raised.value.code == "invalid_archive"
+
+
+def test_letter_that_compresses_like_a_bomb_is_restored_with_its_view(archive_dir, lead, monkeypatch):
+    monkeypatch.setattr(lines, "MIN_COST", 10_000)
+    letter = create_old_letter()
+    DeadLetter.objects.update(envelope_raw=bytes(1_000_000), envelope={"decoded": "[42]"})
+    tasks.apply_retention()
+
+    with next(archive_dir.rglob("*.gz")).open("rb") as file:
+        retention.restore_archive(file, user=lead)
+
+    letter.refresh_from_db()
+    assert (bytes(letter.envelope_raw), letter.envelope) == (bytes(1_000_000), '{"decoded": "[42]"}')
+
+
+@pytest.mark.usefixtures("archive_dir")
+def test_letter_that_could_not_be_restored_is_kept(monkeypatch):
+    monkeypatch.setattr(retention, "MAX_COST", 100_000)
+    large, _small = create_old_letter(), create_old_letter()
+    DeadLetter.objects.filter(pk=large.pk).update(envelope_raw=bytes(100_000))
+
+    assert tasks.apply_retention() == 1
+    assert DeadLetter.objects.get() == large
 
 
 def restore(version, user):
