@@ -120,13 +120,17 @@ def store_batch(batch: Sequence[IncomingMessage], queue: str) -> Counter[str]:
         if len(batch) > 1:  # Store the messages one by one to find the one that PostgreSQL rejects.
             return sum((store_batch([message], queue) for message in batch), Counter())
         stored = 0
-        unreadable = _store_rejected([_reject(batch[0], queue, f"the database rejected it: {exc}")])
+        summary = str(exc).partition("\n")[0]  # The other lines quote the row.
+        unreadable = _store_rejected([_reject(batch[0], queue, f"the database rejected it: {summary}")])
     # Unary plus drops the zero counts.
     return +Counter(stored=stored, unreadable=unreadable, seen_before=len(batch) - stored - unreadable)
 
 
 def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessage:
     metadata: dict[str, object] = {"headers": message.get_truncated_headers()}
+    declared = {"content_type": message.content_type, "content_encoding": message.content_encoding}
+    if properties := {name: excerpt(value, MAX_NAME_LENGTH) for name, value in declared.items() if value}:
+        metadata["properties"] = properties  # They select the decoder that displays the body.
     if stream := message.get_stream():
         metadata["stream"] = stream
     return RejectedMessage(
@@ -136,7 +140,7 @@ def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessag
         queue=queue,
         stream_id=stream_uuid(stream),
         body=message.body,
-        event_data=build_placeholder(message.body),
+        event_data=build_placeholder(len(message.body)),
         metadata=json.dumps(metadata),
         failure=Failure(message=f"The message cannot be received: {reason}"),
         instance_id=heartbeat.get_instance().id,

@@ -189,6 +189,7 @@ class Report(serializers.Serializer):
     payload = serializers.JSONField(required=False, allow_null=True, help_text="A JSON body. Its exact text is kept.")
     body = serializers.CharField(required=False, help_text="A text body.")
     body_base64 = serializers.CharField(required=False, help_text="A binary body.")
+    decoded = serializers.JSONField(required=False, help_text="An object or array to show for a body that is not JSON.")
     token = serializers.CharField(required=False, help_text="The token, if a redelivered message failed again.")
     error = serializers.CharField(required=False, help_text="The error message and stack trace.")
     subjects = ReportedSubject(many=True, required=False)

@@ -1,15 +1,21 @@
 """Turn what a worker has observed into records in its spool."""
 
+import logging
+import re
 import threading
+import zlib
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
+from json import JSONDecodeError
 from pathlib import Path
+from typing import Any
 
 from celery import Celery
 from kombu.entity import Queue
+from kombu.exceptions import ContentDisallowed, SerializerNotInstalled
 from kombu.message import Message
 
 from deadletters.client.brokers import describe_broker
@@ -23,8 +29,13 @@ from deadletters.client.messages import (
 )
 from deadletters.client.spool import Record, Spool
 from deadletters.common import typed_json
-from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import FailureReason
+from deadletters.common.introspect import class_name, qualified_name
+from deadletters.common.json_view import WORKER_LIMITS, build_view
+from deadletters.common.text import safe_str
+
+log = logging.getLogger(__package__)
 
 UNKNOWN_QUEUE_WARNING = (
     "The task's queue is unknown. Recovery sends the task to every queue that its routing key matches, including "
@@ -38,6 +49,9 @@ REPLACEMENT_WARNING = (
 
 _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
 """kombu adds these to the properties of each message that it receives."""
+_DECODED_BY_DASHBOARD = ("application/json", "application/x-msgpack")
+_MISSING_CODE = re.compile(r"(No module named|Can't get attribute|module '[\w.]+' has no attribute) '[\w.]{1,200}'")
+"""The errors of pickle for a class that has been moved or deleted."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,12 +63,14 @@ class Options:
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
         max_spool_bytes: The size of the spool above which new failures are lost.
+        report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
     """
 
     exclude: Sequence[str] = ()
     shutdown_seconds: float = 25
     broker_aliases: Sequence[str] = ()
     max_spool_bytes: int = 2**30
+    report_arguments: bool = True
 
     def __post_init__(self) -> None:
         for name, values in (("exclude", self.exclude), ("broker_aliases", self.broker_aliases)):
@@ -64,6 +80,8 @@ class Options:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
             raise ValueError("max_spool_bytes must be a positive whole number.")
+        if type(self.report_arguments) is not bool:
+            raise ValueError("report_arguments must be true or false.")
 
 
 class Capture:
@@ -96,6 +114,7 @@ class Capture:
         task_id: str | None,
         app: Celery,
         queues: Sequence[Queue],
+        payload: Any = None,
         time_limits: Sequence[float | None] | None = None,
         worker: str = "",
         attempts: int = 0,
@@ -106,6 +125,7 @@ class Capture:
         """Write a message that a worker received to the spool, without decoding it.
 
         `app` and `queues` are those of the worker. `time_limits` are the hard and soft limit for a recovery.
+        `payload` is the decoded body, if Celery has decoded it.
         Unless the message `is_acknowledged` already, the record reaches the disk before the broker can forget it.
         """
         body = message.body or b""
@@ -139,6 +159,7 @@ class Capture:
             "token": recovery and recovery.token,
             "destination": names[0] if names else properties["exchange"],
             **encode_body(bytes(body)),
+            **self._describe_payload(payload, message.content_type),
             "headers": typed_json.encode(headers),
             "properties": typed_json.encode({name: value for name, value in properties.items() if value is not None}),
             "error": failure.text,
@@ -154,6 +175,19 @@ class Capture:
         self.spool.add(record, sync=not is_acknowledged)
         if recovery:
             self.wakeup.set()
+
+    def _describe_payload(self, payload: Any, content_type: str | None) -> Record:
+        """Return the field of a record that shows a body which only the worker can decode, such as a pickle."""
+        if content_type in _DECODED_BY_DASHBOARD or not self.options.report_arguments:
+            return {}
+        try:
+            if type(payload) is dict:  # Protocol 1. Celery can add the arguments as text, and the headers.
+                payload = {key: value for key, value in payload.items() if key not in (*ARGUMENT_HEADERS, "headers")}
+            if type(payload) in (dict, list, tuple):
+                return {"decoded": build_view(payload, WORKER_LIMITS).value}
+        except Exception as error:
+            log.warning("The arguments of a failed task cannot be described (%s).", type(error).__name__)
+        return {}
 
     def add_receipt(self, *, task_name: str, token: str) -> None:
         """Record that a recovered task has succeeded."""
@@ -180,6 +214,16 @@ class Capture:
             )
         if names := ", ".join(sorted(self.tasks_with_own_strategy)):
             yield f"These tasks have their own Strategy, so their failures may not be captured: {names}."
+
+
+def describe_decode_error(error: Exception) -> Failure:
+    """Name a serializer's error. Its message is kept only if it is known not to quote the body, as YAML's does."""
+    cause = error.args[0] if error.args and isinstance(error.args[0], Exception) else error  # kombu wraps it.
+    if isinstance(cause, ContentDisallowed | SerializerNotInstalled | JSONDecodeError | zlib.error):
+        return attribution(error)
+    missing = _MISSING_CODE.match(safe_str(cause))
+    summary = f"{qualified_name(type(error))}: The body cannot be decoded ({class_name(cause)})."
+    return Failure(message=f"{summary} {missing[0]}" if missing else summary)
 
 
 def encode_body(body: bytes) -> Record:

@@ -38,7 +38,7 @@ def connect(
         build: The version of the application, such as a commit. Defaults to DEADLETTERS_BUILD.
         spool_dir: A local directory that outlives the worker. Defaults to DEADLETTERS_SPOOL_DIR, or a temporary one.
         ca_file: The authorities to trust, in PEM format. Defaults to DEADLETTERS_CA_FILE, or those of the system.
-        **options: `exclude`, `shutdown_seconds`, `broker_aliases` and `max_spool_bytes`, as for the Celery connector.
+        **options: Those of `deadletters.client.capture.Options`, such as `exclude`.
 
     Raises:
         TypeError: `app` is not a Celery app, or an option is unknown.

@@ -117,6 +117,8 @@ class RemoteDashboard:
                 self._send_batch(batch[half:], status)
             elif attempts > 1 and not 400 <= (error.status or 0) < 500:
                 self._send_batch(batch, status, attempts - 1)
+            elif batch[0].pop("decoded", None):  # It may be what makes the record too large.
+                self._send_batch(batch, status, 1)
             else:
                 self._set_aside(batch[0], str(error))
             return

@@ -77,6 +77,8 @@ class Spool:
         limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
         if self._size + len(content) > limit and self.waiting_count + self.refused_count <= BATCH_SIZE:
             self.measure()  # Another worker may have made room. A large spool is left to the reporter's thread.
+        if self._size + len(content) > limit and "decoded" in record:
+            content = json.dumps({**record, "decoded": None}).encode()
         if self._size + len(content) > limit:
             self._drop(record, f"the spool has reached max_spool_bytes ({self.max_bytes:,})")
             return

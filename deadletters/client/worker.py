@@ -25,7 +25,7 @@ from celery.worker.request import Request
 from kombu.message import Message
 
 from deadletters.client.attempts import Attempt, ObservedTrace, Outcome, Report, take_outcome
-from deadletters.client.capture import Capture
+from deadletters.client.capture import Capture, describe_decode_error
 from deadletters.client.messages import ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.client.reporter import Dashboard, Reporter
 from deadletters.common.failures.failure import Failure, attribution
@@ -233,6 +233,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     task_id=str(self.id),
                     app=self.app,
                     queues=self.consumer.get_all_queues(),
+                    payload=self.message.payload,
                     time_limits=self.find_sender_limits(outcome),
                     worker=self.hostname,
                     attempts=self.create_attempt().retries + 1,
@@ -353,25 +354,25 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
-        self.record(message, NotRegistered(str(exc.args[0])), decoded, reason=FailureReason.UNKNOWN)
+        self.record(message, attribution(NotRegistered(str(exc.args[0]))), decoded, reason=FailureReason.UNKNOWN)
         super().on_unknown_task(body, message, exc)
 
     def on_unknown_message(self, body: Any, message: Message) -> None:
-        self.record(message, ValueError("The message is not a Celery task."))
+        self.record(message, attribution(ValueError("The message is not a Celery task.")))
         super().on_unknown_message(body, message)
 
     def on_invalid_task(self, body: Any, message: Message, exc: Exception) -> None:
-        self.record(message, exc, body)
+        self.record(message, attribution(exc), body)
         super().on_invalid_task(body, message, exc)
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        self.record(message, exc, is_rejected=False)
+        self.record(message, describe_decode_error(exc), is_rejected=False)
         super().on_decode_error(message, exc)
 
     def record(
         self,
         message: Message,
-        error: Exception,
+        failure: Failure,
         body: Any = None,
         *,
         reason: FailureReason = FailureReason.SERIALIZATION_ERROR,
@@ -384,12 +385,13 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             if not self.is_excluded(task_name):
                 self.capture.add_failure(
                     message,
-                    attribution(error),
+                    failure,
                     reason=reason,
                     task_name=task_name,
                     task_id=str(task_id) if task_id else None,
                     app=self.app,
                     queues=self.get_all_queues(),
+                    payload=body,
                     time_limits=fields.get("timelimit"),
                     worker=self.hostname,
                     warnings=[STILL_QUEUED_WARNING] if is_rejected and _keeps_rejected(message) else [],

@@ -23,6 +23,8 @@ class ImportedMessage:
 
     Attributes:
         body: The exact bytes. A JSON body can also be searched and edited.
+        decoded: For a body that is not JSON, the lists and dictionaries that its consumer has decoded. They are
+            shown, searched and read by subject rules in its place, but never sent.
         type: The message type or task name.
         destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, the letter
             cannot be recovered, and `unrecoverable_reason` should say why.
@@ -48,10 +50,11 @@ class ImportedMessage:
         imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
         label: Replaces `Connector.label`, if the connector has messages of several systems.
         warnings: Sentences that an operator should read before recovering the letter.
-        variables: Extra names for subject rules, such as a task's `args` and `kwargs`. They are not stored.
+        variables: Extra names for subject rules. They are not stored.
     """
 
     body: bytes
+    decoded: Any = None
     type: str
     destination: str | None
     unrecoverable_reason: str = ""

@@ -4,7 +4,6 @@ A failure has the fields of a line of an import file, and a few more. Unknown fi
 be newer than this code.
 """
 
-import json
 from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
@@ -17,7 +16,6 @@ from deadletters.common import typed_json
 from deadletters.common.failures.failure import Failure
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import ImportedMessage, Receipt
-from deadletters.connectors.subjects import has_subject_rules
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.parsing.masked_json import dump_json
 from queues.core.outcomes import FailureReason
@@ -29,6 +27,7 @@ MESSAGE_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["headers", "properties", "detail"], dict),
     "subjects": list,
     "attempts": int,
+    "decoded": object,
 }
 """The fields that a failure record shares with a line of an import file, except `payload`, which can be any JSON."""
 
@@ -66,7 +65,7 @@ def read_fields(values: Mapping[str, Any], types: Mapping[str, type], required: 
     """Return the values that `types` names and that are not null. Raises ValueError for a wrong or missing one."""
     fields = {name: values[name] for name in types if values.get(name) is not None}
     for name, value in fields.items():
-        if type(value) is not types[name]:  # isinstance() takes True for an integer.
+        if types[name] not in (type(value), object):  # isinstance() takes True for an integer.
             raise ValueError(f'"{name}" must be {_TYPE_NAMES[types[name]]}')
     for name in required:
         if fields.get(name, "") == "":
@@ -100,6 +99,7 @@ def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, 
     has_failure = values.keys() & {"error", "subjects", "detail"}
     return {
         "body": payload,
+        "decoded": values.get("decoded"),
         "type": values["type"],
         "destination": values.get("destination"),
         "token": values.get("token"),
@@ -130,7 +130,6 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
         is_rejected=values.get("is_rejected", False),
         imported_from=values.get("worker", ""),
         warnings=values.get("warnings", [])[:MAX_WARNINGS],
-        variables=_read_arguments(message["body"]) if has_subject_rules() else {},
     )
 
 
@@ -146,22 +145,3 @@ def _decode_typed(values: Mapping[str, Any], name: str) -> dict[Any, Any]:
         if isinstance(decoded := typed_json.decode(values.get(name, {})), dict):
             return decoded
     raise ValueError(f'"{name}" has an invalid typed value')
-
-
-def _read_arguments(body: bytes) -> dict[str, Any]:
-    """Return a task's `args` and `kwargs` for subject rules. Only JSON is read: other serializers can run code."""
-    with suppress(ValueError, TypeError, AttributeError, RecursionError):
-        match json.loads(body, object_hook=_unwrap_value):
-            case [args, kwargs, _] | {"args": args, "kwargs": kwargs}:  # Protocol 2 or 1.
-                return {"args": args, "kwargs": kwargs}
-    return {}
-
-
-def _unwrap_value(value: dict[str, Any]) -> Any:
-    """Replace the objects with which kombu represents UUIDs, decimals and dates by their text."""
-    match value:
-        case {"__type__": "uuid", "__value__": {"hex": digits}}:
-            return str(UUID(digits))
-        case {"__type__": _, "__value__": inner}:
-            return inner
-    return value

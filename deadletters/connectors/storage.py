@@ -21,6 +21,7 @@ from deadletters.client.messages import RECOVERED_TASK_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
+from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER, parse_token
 from deadletters.connectors.base import Connector, ImportedMessage
@@ -51,6 +52,7 @@ _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 _MAX_NOTICE_LENGTH = 1_000
 _MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100
+_REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)  # Above those of the client.
 _AWAITING_RECOVERY = (RecoveryStatus.PENDING, RecoveryStatus.HELD)
 
 SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."
@@ -388,6 +390,8 @@ def _store_distinct(connector: Connector, entries: list[_Entry], results: dict[i
         changed.add(key)
 
         row = {"dead_letter_id": letter.id if letter else uuid7(), **serializer.serialize(entry)}
+        if letter and entry.digest != letter.digest and sha256(entry.message.body).hexdigest() != letter.body_digest:
+            row["decoded"] = None  # The letter keeps its body, which this does not describe.
         is_foreign = bool(letter and letter.source != connector.name)
         if is_foreign and entry.side == BROKER and letter and letter.side:
             row["origin"].pop("warnings", None)  # They are about a redelivery by this connector.
@@ -432,15 +436,25 @@ class _Serializer:
 
     def serialize(self, entry: _Entry) -> dict[str, Any]:
         message, name = entry.message, self.connector.name
+        worker_view = None
         try:
             event_data = encode_bytes(message.body, limits=self.limits).json
         except InvalidMessage:
-            event_data = build_placeholder(message.body)
+            event_data = build_placeholder(len(message.body))
+            if isinstance(message.decoded, dict | list):
+                worker_view = json.dumps(build_view(message.decoded, _REPORTED_LIMITS).value, ensure_ascii=False)
         headers = {key: value for key, value in message.headers.items() if key != TOKEN_HEADER}
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
         failure, fingerprint = self.prepare_failure(message)
-        variables = {**metadata, **message.variables}
-        failure = add_subjects(failure, source=name, message_type=message.type, body=message.body, variables=variables)
+        failure = add_subjects(
+            failure,
+            source=name,
+            message_type=message.type,
+            body=message.body,
+            metadata=metadata,
+            worker_view=worker_view,
+            variables=message.variables,
+        )
 
         destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
@@ -470,6 +484,7 @@ class _Serializer:
             "destination": destination,
             "stream_id": uuid5(_NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
             "event_data": event_data,
+            "decoded": worker_view,
             "metadata": metadata,
             "origin": {key: value for key, value in origin.items() if value},
             "failure_reason": int(message.reason),

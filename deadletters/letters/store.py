@@ -33,7 +33,7 @@ from queues.core.exceptions import PayloadUnreadable
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.payloads import read_metadata
-from queues.core.sources import OUTBOX, PERSPECTIVES, SHORT_NAMES
+from queues.core.sources import BROKER, OUTBOX, PERSPECTIVES
 from queues.store.bodies import load_bodies
 
 _BODY_SQL = """
@@ -221,15 +221,15 @@ def _apply_subject_rules(message: FailedMessage) -> FailedMessage:
     body = next(iter(load_bodies(message.source, [message.source_id]).values()), None)
     if body is None:
         return message
-    headers = None
+    metadata: Mapping[str, Any] = {}
     with suppress(PayloadUnreadable):
-        headers = read_metadata(body.metadata, conf().max_payload_depth).get("headers")
+        metadata = read_metadata(body.metadata, conf().max_payload_depth)
     failure = add_subjects(
         message.failure,
-        source=SHORT_NAMES[message.source],
+        source=message.source,
         message_type=body.message_type or "",
         body=body.event_data.encode() if body.envelope_raw is None else bytes(body.envelope_raw),
-        variables={"headers": headers},
+        metadata=metadata,
     )
     return replace(message, failure=failure)
 
@@ -256,6 +256,10 @@ def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
 def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
     reason = FailureReason.SERIALIZATION_ERROR
     fingerprint = compute_fingerprint(message.failure.text, cause=Cause.UNREADABLE, reason=reason)
+    metadata = json.loads(message.metadata)
+    failure = add_subjects(
+        message.failure, source=BROKER, message_type=message.message_type, body=message.body, metadata=metadata
+    )
     return {
         "dead_letter_id": str(uuid7()),
         "source_id": str(message.message_id),
@@ -265,7 +269,8 @@ def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
         "event_data": message.event_data,
         "metadata": message.metadata,
         "failure_reason": int(reason),
-        "error_text": message.failure.text,
+        "error_text": failure.text,
+        "failure_detail": failure.structure(),
         "cause": str(Cause.UNREADABLE),
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,

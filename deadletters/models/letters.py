@@ -69,6 +69,7 @@ class DeadLetter(models.Model):
         source_id: The message's id in `source_table`.
         generation: The build that was running when the message failed.
         cycle: The message's delivery cycle. It starts at 1, and each recovery increments it.
+        envelope: The payload under `event_data`. For one that is not JSON, `decoded` may hold a worker's view of it.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.
         source_row: The message's remaining columns as JSON, from which recovery rebuilds it.
         row_version: A counter for optimistic locking.

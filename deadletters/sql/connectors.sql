@@ -11,6 +11,11 @@ CREATE FUNCTION deadletters_merge_warnings(p_old jsonb, p_new jsonb) RETURNS jso
              GROUP BY 1 ORDER BY 2 LIMIT 20) w
 $$;
 
+-- Returns an envelope with the JSON text that a worker has reported for its body, or unchanged if p_decoded is NULL.
+CREATE FUNCTION deadletters_set_decoded(p_envelope jsonb, p_decoded text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN p_decoded IS NULL THEN p_envelope ELSE p_envelope || jsonb_build_object('decoded', p_decoded) END
+$$;
+
 -- Returns the imported letters, of any source, whose messages have one of these ids or had it before an edit.
 --
 -- The lookups are written as in deadletters_find_letters, and for the same reason.
@@ -95,11 +100,11 @@ BEGIN
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
                keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
-               event_data text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
+               event_data text, decoded text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
                generation text, fingerprint text, fingerprint_version smallint), unnest(p_bodies)) AS m(
                dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, error_line, message_type,
-               destination, stream_id, event_data, metadata, origin, item_id, recovered_number, failure_reason,
+               destination, stream_id, event_data, decoded, metadata, origin, item_id, recovered_number, failure_reason,
                error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, body)
     ), created AS (
         INSERT INTO wh_dead_letters (
@@ -108,15 +113,16 @@ BEGIN
                attempts_when_dlq, delays_when_dlq, dead_lettered_at, first_dead_lettered_at, generation,
                error_fingerprint, error_fingerprint_version, next_recovery_at)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
-               jsonb_build_object('event_data', m.event_data::jsonb), m.metadata, m.body, octet_length(m.body),
-               m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
+               deadletters_set_decoded(jsonb_build_object('event_data', m.event_data::jsonb), m.decoded),
+               m.metadata, m.body, octet_length(m.body), m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
                m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
                m.fingerprint, m.fingerprint_version, (v_due_times ->> m.dead_letter_id::text)::timestamptz
           FROM messages m
          WHERE m.is_new
     ), reopened AS (
         UPDATE wh_dead_letters l
-           SET metadata = CASE WHEN NOT m.keeps_message THEN m.metadata ELSE l.metadata END,
+           SET envelope = deadletters_set_decoded(l.envelope, m.decoded),
+               metadata = CASE WHEN NOT m.keeps_message THEN m.metadata ELSE l.metadata END,
                origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
                         || deadletters_merge_warnings(l.origin, m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
@@ -169,9 +175,11 @@ BEGIN
     UPDATE wh_dead_letters l
        SET origin = l.origin || jsonb_build_object('sightings', r.origin -> 'sightings')
                     || deadletters_merge_warnings(l.origin, r.origin),
+           envelope = deadletters_set_decoded(l.envelope, r.decoded),
            -- Whoever is about to recover the letter must see a new warning first.
-           row_version = l.row_version + (NOT l.origin @> deadletters_merge_warnings('{}', r.origin))::integer
-      FROM jsonb_to_recordset(p_reports) AS r(dead_letter_id uuid, origin jsonb)
+           row_version = l.row_version + (NOT l.origin @> deadletters_merge_warnings('{}', r.origin)
+                                          OR deadletters_set_decoded(l.envelope, r.decoded) <> l.envelope)::integer
+      FROM jsonb_to_recordset(p_reports) AS r(dead_letter_id uuid, origin jsonb, decoded text)
      WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id;
 
     WITH errors AS MATERIALIZED (

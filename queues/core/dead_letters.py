@@ -89,8 +89,8 @@ class RejectedMessage:
 
     Attributes:
         body: The original bytes.
-        event_data: A placeholder with a preview of the body, as JSON text.
-        metadata: The headers and the stream name, as JSON text.
+        event_data: A placeholder for the body, as JSON text.
+        metadata: The headers, the content type and encoding, and the stream name, as JSON text.
     """
 
     message_id: UUID

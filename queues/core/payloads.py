@@ -28,7 +28,6 @@ _MAX_DIGITS = 20_000
 """The most digits that a number may have before or after its point. Converting them takes quadratic time."""
 _MAX_JSONB_DIGITS = 1_000
 """The longest number stored as jsonb. PostgreSQL allows more, but clients such as `json.loads` may fail."""
-_PREVIEW_LENGTH = 2_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +95,7 @@ def encode_bytes(raw: bytes, *, limits: PayloadLimits, keep_bytes: bool = False)
     except PayloadUnreadable as exc:
         raise InvalidMessage(f"the payload is not readable: {exc.reason}") from exc
     if len(raw) > limits.offload_bytes:
-        return EncodedPayload(json=build_placeholder(raw), raw=raw, size=len(raw))
+        return EncodedPayload(json=build_placeholder(len(raw)), raw=raw, size=len(raw))
     has_unstorable_string = "\\u" in text and any(string != make_storable(string) for string in _iter_strings(value))
     if parser.needs_placeholder or has_unstorable_string:
         notice = "not the exact bytes: PostgreSQL cannot store part of this payload as JSON"
@@ -309,10 +308,9 @@ def _approximate(value: Any) -> Any:
     return value
 
 
-def build_placeholder(raw: bytes) -> str:
-    """Return the jsonb text for a payload that is stored only as bytes: its size and a preview."""
-    preview = excerpt(raw[: _PREVIEW_LENGTH * 4].decode("utf-8", "replace"), _PREVIEW_LENGTH)
-    return json.dumps({PLACEHOLDER_KEY: f"stored as {len(raw):,} raw bytes", "preview": preview})
+def build_placeholder(size: int) -> str:
+    """Return the jsonb text for a payload that is stored only as bytes. Earlier versions added a "preview"."""
+    return json.dumps({PLACEHOLDER_KEY: f"stored as {size:,} raw bytes"})
 
 
 def read_metadata(text: str, max_depth: int) -> Mapping[str, Any]:

@@ -41,6 +41,7 @@ class IncomingMessage:
     body: bytes
     headers: Mapping[str, Any] = field(default_factory=dict)
     content_type: str = ""
+    content_encoding: str = ""
     message_id: Any = None
     message_type: Any = None
     delivery_id: str | None = None

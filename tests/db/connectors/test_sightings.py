@@ -55,6 +55,16 @@ def report(side, **fields):
 
 
 @ORDERS
+def test_workers_view_reaches_the_letter(order):
+    for side in order:
+        message = build_report(side, decoded=[[1]] if side == "worker" else None)
+        body = b"pickled" if side == "worker" else zlib.compress(b"pickled")
+        store_messages(get_connectors()[side], [replace(message, body=body)])
+
+    assert json.loads(DeadLetter.objects.get().envelope)["decoded"] == "[[1]]"
+
+
+@ORDERS
 def test_both_reports_give_one_letter_with_the_workers_error(connectors, order):
     messages = {side: report(side) for side in order}
     for side, message in messages.items():

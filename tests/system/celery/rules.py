@@ -143,6 +143,9 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
         yield f"rule 4: the letter has a needless warning: {warnings}"
     if latest.name == "failed" and letter.next_recovery_at:
         yield "rule 4: the letter is scheduled for automatic recovery"
+    is_pickled = any("python" in str(each["message"]["content_type"]) for each in history.select(0, "received"))
+    if is_pickled and history.select(0, "started") and "decoded" not in json.loads(letter.envelope):
+        yield "rule 1: the letter has no view of its pickled arguments"
 
 
 def check_recovered_message(history: History, round_number: int) -> Iterator[str]:

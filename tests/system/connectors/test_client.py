@@ -298,6 +298,16 @@ def test_a_refused_record_is_kept_and_reported_and_does_not_block_the_others(sta
     assert set(refused) < set(list_identities())
 
 
+def test_a_record_that_is_refused_with_its_view_is_sent_without(start, proxy):
+    service = start()
+    service.capture.spool.add({"kind": "failure", "type": "charge", "id": "1", "body": "x", "decoded": ["large"]})
+    proxy.before = lambda path, body: (413, b"") if b"large" in body else None
+
+    service.step()
+
+    assert list_identities() == ["1"]
+
+
 @pytest.mark.parametrize("answer", [(500, b""), (502, b""), HANG_UP])
 def test_one_failed_request_is_not_a_refusal(start, proxy, caplog, answer):
     service, answers = start(), [answer]

@@ -135,6 +135,15 @@ def test_refused_redelivery_reopens_the_letter_with_the_reason(source, lea):
 
 
 @pytest.mark.parametrize("source", BROKERS, indirect=True)
+def test_compressed_msgpack_task_is_decoded(source, settings):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "SUBJECT_RULES": [{"subject": "order", "id": "args[0].id"}]}
+
+    source.add_failed_task({"id": 42}, serializer="msgpack", compression="gzip")
+
+    assert [letter.subjects.get().id for letter in import_from_source()] == ["42"]
+
+
+@pytest.mark.parametrize("source", BROKERS, indirect=True)
 def test_task_is_never_unpickled_and_only_its_json_arguments_can_be_edited(source, lea, client, tmp_path):
     class Trap:
         def __reduce__(self):

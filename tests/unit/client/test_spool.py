@@ -35,6 +35,14 @@ def test_a_full_spool_keeps_the_oldest_failures_and_logs_and_counts_the_others(t
     assert ["charge[3]" in caplog.messages[0], "charge[4]" in caplog.messages[1]] == [True, True]
 
 
+def test_a_nearly_full_spool_keeps_a_failure_without_its_view(tmp_path):
+    spool = Spool(tmp_path, 500)
+
+    spool.add({**build_failure(0), "decoded": ["x" * 500]})
+
+    assert (list_ids(spool), spool.count_dropped()) == (["0"], 0)
+
+
 def test_a_full_spool_has_room_again_once_another_worker_has_sent_it(tmp_path):
     spool, other = Spool(tmp_path, 200), Spool(tmp_path, 200)
     spool.add(build_failure(0))

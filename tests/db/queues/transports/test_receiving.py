@@ -12,6 +12,7 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.db import OperationalError
 from kombu import Connection, Exchange, Producer
+from msgpack import packb
 
 from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
@@ -211,6 +212,18 @@ def test_invalid_message_is_dead_lettered_with_original_bytes(queue, case):
     assert reason in letter.error_text
     assert Occurrence.objects.filter(dead_letter=letter, number=1).count() == 1
     assert InboxMessage.objects.get().message_type == "test.Good"
+
+
+@pytest.mark.django_db
+def test_rejected_message_keeps_its_content_type_for_decoders(queue, settings):
+    settings.DEADLETTERS = {"SUBJECT_RULES": [{"subject": "order", "id": "body.id", "source": "broker"}]}
+    publish_raw(queue, packb({"id": "order-42"}), headers={"ce-type": "test.Paid"}, content_type="application/msgpack")
+
+    receive_all(queue)
+
+    letter = DeadLetter.objects.get()
+    assert letter.subjects.get().id == "order-42"
+    assert "order-42" not in letter.envelope + letter.error_text
 
 
 @pytest.mark.django_db
