@@ -21,9 +21,10 @@ from django.utils.module_loading import import_string
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import DeadLetterStore
 from queues.core.exceptions import InvalidSetting
+from queues.core.masking import mask
 from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
-from queues.core.redaction import mask, normalize_key
+from queues.core.redaction import normalize_key
 from queues.core.registry import Handler
 from queues.core.sources import SHORT_NAMES
 

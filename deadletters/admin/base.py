@@ -6,6 +6,7 @@ from functools import wraps
 from typing import Any
 
 from django.contrib import messages
+from django.contrib.admin import AdminSite
 from django.contrib.auth import get_permission_codename
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import transaction
@@ -107,6 +108,12 @@ class TriageAdmin(ReadOnlyAdmin):
     has_sources = True
     triage_fields: Sequence[str] = ()
     readonly_fieldsets: Mapping[str, Sequence[Any]] = {}
+
+    def __init__(self, model: type[Model], admin_site: AdminSite) -> None:
+        super().__init__(model, admin_site)
+        self.readonly_fieldsets = {
+            heading: self.mask_text_fields(fields) for heading, fields in self.readonly_fieldsets.items()
+        }
 
     def call_service(self, obj: Any, **kwargs: Any) -> None:
         """Call the model's triage service. `kwargs` are `user`, `changes`, `reason` and `row_version`."""

@@ -36,7 +36,7 @@ def reason_label(obj: Any) -> str:
 
 @admin.display(description="cause")
 def cause_label(obj: Any) -> str:
-    return get_label(obj.cause) if obj.cause else "not recorded"
+    return get_label(mask_text(obj.cause)) if obj.cause else "not recorded"
 
 
 @admin.display(description="notes")

@@ -79,7 +79,7 @@ class DeadLetterAdmin(TriageAdmin):
         ),
         "Recovery": (
             "recovery_status", "warnings_table", "operator_disposition", "recovery_attempts", "recoveries_total",
-            "last_recovery_at", "next_recovery_at", "recovered_at", "retried_on_generations", "current_item_id",
+            "last_recovery_at", "next_recovery_at", "recovered_at", "retried_builds", "current_item_id",
             "operator_actor", masked("operator_notes"), "fingerprint_checked_at",
         ),
         "Related records": ("subjects_table", "occurrences_table", "payloads_table", notes_table),
@@ -114,6 +114,10 @@ class DeadLetterAdmin(TriageAdmin):
 
     def call_service(self, obj: DeadLetter, **kwargs: Any) -> None:
         change_letter(dead_letter_id=obj.pk, action=kwargs["changes"].pop("action", ""), **kwargs)
+
+    @admin.display(description="retried on builds")
+    def retried_builds(self, letter: DeadLetter) -> str:
+        return table(("build",), [(build,) for build in letter.retried_on_generations[:MAX_RELATED_ROWS]])
 
     @admin.display(description="warnings")
     def warnings_table(self, letter: DeadLetter) -> str:

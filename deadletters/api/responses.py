@@ -22,7 +22,7 @@ from rest_framework.settings import api_settings
 from deadletters.core.exceptions import StaleChange, UnreadableBody, error_message
 from deadletters.core.rights import SourceDenied
 from deadletters.core.timeouts import is_timeout
-from deadletters.parsing.masked_json import dump_json
+from queues.core.json_text import dump_json
 
 log = structlog.get_logger(__name__)
 

@@ -107,6 +107,8 @@ class Letter(BaseLetter):
     metadata = JSONField(allow_null=True)
     payload_version = IntegerField()
     payload = JSONField(allow_null=True)
+    payload_hidden = CharField(allow_null=True, help_text="Why all or part of the payload could not be processed.")
+    payload_is_decoded = BooleanField(help_text="True if `payload` is a decoded view of bytes that are not JSON.")
 
     def get_fields(self) -> dict[str, object]:
         fields: dict[str, object] = super().get_fields()

@@ -18,8 +18,9 @@ from django.utils.translation import gettext_lazy, ngettext
 from deadletters.common.text import truncate
 from deadletters.core.labels import get_label, get_title
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
-from deadletters.parsing.masked_json import dump_json
-from queues.core.redaction import MASK, is_secret, mask
+from queues.core.json_text import dump_json
+from queues.core.masking import mask
+from queues.core.redaction import MASK, is_secret
 from queues.core.sources import SHORT_NAMES
 
 MAX_VALUE_LENGTH = 300

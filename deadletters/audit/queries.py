@@ -13,7 +13,7 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.models.activity import NAME_PREFIX
-from deadletters.parsing.masked_json import MAX_DEPTH
+from queues.core.json_text import MAX_DEPTH
 from queues.core.payloads import measure_depth
 from queues.core.redaction import mask_text
 

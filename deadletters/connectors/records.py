@@ -17,7 +17,7 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import ImportedMessage, Receipt
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
-from deadletters.parsing.masked_json import dump_json
+from queues.core.json_text import dump_json
 from queues.core.outcomes import FailureReason
 
 MAX_WARNINGS = 20

@@ -7,9 +7,10 @@ Attributes are taken from the masked message, so a secret can be neither reporte
 import json
 from collections.abc import Collection, Iterator
 
-from deadletters.parsing.masked_json import MAX_DEPTH, RawJSON, dump_json
+from queues.core.json_text import MAX_DEPTH, dump_json
+from queues.core.masking import mask_json
 from queues.core.payloads import measure_depth
-from queues.core.redaction import MASK, mask, mask_text
+from queues.core.redaction import MASK
 
 MAX_JSON_LENGTH = 16_000
 """Characters in the longest payload or set of headers that is examined."""
@@ -33,7 +34,7 @@ def extract_attributes(payload: str, headers: str) -> set[str] | None:
     for root, text in (("payload", payload), ("header", headers)):
         if len(text) > MAX_JSON_LENGTH or measure_depth(text) > MAX_DEPTH:
             return None
-        attributes.update(_flatten(root, mask(json.loads(text, parse_int=RawJSON, parse_float=RawJSON))))
+        attributes.update(_flatten(root, mask_json(text).value))
     return attributes - {"payload", "header"}
 
 
@@ -51,7 +52,7 @@ def _flatten(field: str, value: object) -> Iterator[str]:
         yield field
     if isinstance(value, dict):
         for key, item in value.items():
-            if key and key == key.strip() and key.isprintable() and "=" not in key and mask_text(key) == key:
+            if key and key == key.strip() and key.isprintable() and "=" not in key and MASK not in key:
                 yield from _flatten(f"{field}.{key}", item)
     elif isinstance(value, list) and value:
         for item in value:

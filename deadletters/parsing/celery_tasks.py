@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from deadletters.parsing.pointers import join_pointer
+from queues.core.json_text import join_pointer
 
 _CANVAS_KEYS = {"callbacks", "errbacks", "chain", "chord"}
 _SIGNATURE_KEYS = {"args", "kwargs", "options", "subtask_type"}

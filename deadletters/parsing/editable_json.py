@@ -2,47 +2,57 @@
 
 Each secret is replaced by a numbered mask that the user can leave in place. Exact digits, key order and duplicate
 keys survive the round trip.
+
+An editor must learn nothing about a secret. So after an edit, the walker must again mask every value that was
+restored, and whether an edit is accepted must not depend on those values.
 """
 
 import difflib
 import json
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import repeat
 from typing import Any
 
+from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from deadletters.common.text import excerpt
 from deadletters.core.exceptions import field_error
-from deadletters.parsing.masked_json import MAX_DEPTH, RawJSON
+from queues.core.json_text import MAX_DEPTH, JSONObject, RawJSON, dump_json
+from queues.core.masking import Masked, mask
 from queues.core.payloads import exceeds_depth
-from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_text
+from queues.core.redaction import MASK
 
 MAX_DIFF_LINES = 2_000
 MAX_COMPARED_LINES = 5_000
+MAX_COPIES = 10
+"""How often one mask may be used. Each use stands for a value of any size."""
 
-_NUMBERED_MASK = re.compile(re.escape(MASK) + r"#(\d{1,9})")
-_encode = json.JSONEncoder(ensure_ascii=False).encode
-
-
-class JSONObject(list[tuple[str, Any]]):
-    """The (key, value) pairs of a JSON object, in order and including duplicates."""
+_NUMBERED_MASK = re.compile(re.escape(MASK) + r"#(\d{1,9})#?")
+_PLAIN_NUMBER = RawJSON("1")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Secret:
-    """The value behind a numbered mask.
+    """The key or value behind a numbered mask.
 
     Attributes:
         placeholder: The string shown in the editor.
-        value: The original value.
-        masked_by_key: True if the value is masked because of its key, False if because of its content.
+        value: The original.
+        shown: What the walker shows for it. That is a plain string if the sender wrote the mask's characters.
+        stand_in: What represents it in the first check of an edit.
+        owner: For a key, a number that identifies its object.
     """
 
     placeholder: str
     value: Any
-    masked_by_key: bool
+    shown: str
+    stand_in: Any
+    owner: int | None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,104 +91,154 @@ def _reject_constant(name: str) -> Any:
     raise ValueError(_("%(name)s is not allowed") % {"name": name})
 
 
-def dump_compact(value: Any) -> str:
-    """Serialize a result of `parse` without whitespace."""
-    return _dump(value, newline="")
-
-
 def dump_indented(value: Any) -> str:
     """Serialize a result of `parse` with one member per line."""
-    return _dump(value, newline="\n")
-
-
-def _dump(value: Any, newline: str) -> str:
-    """Serialize a value. `newline` is a line break plus the current indentation, or "" for compact output."""
-    if isinstance(value, RawJSON):
-        return value.text
-    if not isinstance(value, list):
-        # Escape lone surrogates, which neither HTML nor PostgreSQL can represent.
-        return _encode(value).encode("utf-8", "backslashreplace").decode()
-    child_newline, colon = (newline + "  ", ": ") if newline else ("", ":")
-    if isinstance(value, JSONObject):
-        opening, closing = "{", "}"
-        members = [child_newline + dump_compact(key) + colon + _dump(child, child_newline) for key, child in value]
-    else:
-        opening, closing = "[", "]"
-        members = [child_newline + _dump(child, child_newline) for child in value]
-    return opening + ",".join(members) + (newline if members else "") + closing
+    return dump_json(value, newline="\n")
 
 
 def mask_secrets(document: Any) -> tuple[Any, dict[int, Secret]]:
     """Replace the secrets in a result of `parse` with numbered masks. Return it and the secrets by number."""
     secrets: dict[int, Secret] = {}
 
-    def visit(value: Any, *, has_secret_key: bool = False) -> Any:
-        if has_secret_key or (isinstance(value, str) and (MASK in value or mask_text(value) != value)):
-            number = len(secrets) + 1
-            placeholder = (MASK if has_secret_key else mask_text(value)).replace(MASK, f"{MASK}#{number}")
-            secrets[number] = Secret(placeholder=placeholder, value=value, masked_by_key=has_secret_key)
-            return placeholder
-        if isinstance(value, JSONObject):
-            secret_keys = find_secret_keys(value)
-            return JSONObject((key, visit(child, has_secret_key=key in secret_keys)) for key, child in value)
-        if isinstance(value, list):
-            return [visit(child, has_secret_key=is_secret_item(value, index)) for index, child in enumerate(value)]
-        return value
+    def number_mask(value: Any, shown: str, owner: int | None) -> str:
+        number = len(secrets) + 1
+        # A second "#" separates the number from digits that follow the mask.
+        placeholder = re.sub(rf"{MASK}(?=([\d#])?)", lambda m: f"{MASK}#{number}{'#' if m[1] else ''}", shown)
+        stand_in = _PLAIN_NUMBER if _is_masked_by_position(shown) else value
+        secrets[number] = Secret(placeholder=placeholder, value=value, shown=shown, stand_in=stand_in, owner=owner)
+        return placeholder
 
-    return visit(document), secrets
+    draft = _replace_masked(document, mask(document), number_mask)
+    if any(secret.stand_in is _PLAIN_NUMBER for secret in secrets.values()):
+        # Some names, such as "tokens", do not hide a number. Their present values are therefore not numbers.
+        for number, _path in list(_find_shown(draft, mask(_fill(draft, secrets, "stand_in")), secrets)):
+            secrets[number] = replace(secrets[number], stand_in=secrets[number].placeholder)
+    return draft, secrets
 
 
-def restore_secrets(document: Any, secrets: dict[int, Secret]) -> Any:
+def restore_secrets(document: Any, secrets: Mapping[int, Secret]) -> Any:
     """Replace the numbered masks in an edited document with their original values.
+
+    Store the result with its exact bytes if there are secrets. jsonb would sort a masked key among the editor's own.
 
     Raises:
         ValidationError: A mask has no known number ("unknown_mask"), the text around it was edited ("edited_mask"),
-            or it was moved to a key where its value would become visible ("moved_mask").
+            it is used too often ("copied_mask"), or it is where its value could become known ("moved_mask").
     """
+    restored = _fill(document, secrets, "value")
+    if secrets:
+        # Stand-ins are tried first, because a refusal that depended on the real value would describe that value.
+        for candidate in (_fill(document, secrets, "stand_in"), restored):
+            for _number, path in _find_shown(document, mask(candidate), secrets):
+                raise _refuse("moved_mask", path)
+    return restored
 
-    def visit(value: Any, path: tuple[str, ...], *, under_secret_key: bool) -> Any:
+
+def mask_new_secrets(document: Any) -> Any:
+    """Mask the secrets that the user has entered, for a preview. Numbered masks are left unchanged."""
+
+    def describe(value: Any, shown: str, _owner: int | None) -> str:
+        if isinstance(value, str) and MASK in value:
+            return value
+        return _("%(mask)s (new)") % {"mask": MASK} if _is_masked_by_position(shown) else str(shown)
+
+    return _replace_masked(document, mask(document), describe)
+
+
+def _replace_masked(
+    value: Any, shown: Any, convert: Callable[[Any, str, int | None], str], owner: int | None = None
+) -> Any:
+    """Copy a document, with `convert(original, shown, owner)` for each key and value that is shown with a mask."""
+    if isinstance(shown, str) and MASK in shown:
+        return convert(value, shown, owner)
+    if isinstance(value, JSONObject):
+        return JSONObject(
+            (_replace_masked(key, shown_key, convert, id(value)), _replace_masked(child, shown[shown_key], convert))
+            for (key, child), shown_key in zip(value, shown, strict=True)
+        )
+    if isinstance(value, list):
+        return [_replace_masked(child, shown[index], convert) for index, child in enumerate(value)]
+    return value
+
+
+def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
+    """Copy a document, with an attribute of each secret in the place of its mask. See `restore_secrets` for errors."""
+    uses: Counter[int] = Counter()
+
+    def find_secret(value: Any, path: tuple[str, ...], *, is_key: bool) -> Secret | None:
+        if (number := _get_number(value)) is None:
+            return None
+        uses[number] += 1
+        if number not in secrets:
+            raise _refuse("unknown_mask", path)
+        if secrets[number].placeholder != value:
+            raise _refuse("edited_mask", path)
+        if is_key != (secrets[number].owner is not None):
+            raise _refuse("moved_mask", path)
+        if uses[number] > MAX_COPIES:
+            raise _refuse("copied_mask", path)
+        return secrets[number]
+
+    def visit(value: Any, path: tuple[str, ...]) -> Any:
         if isinstance(value, JSONObject):
-            # Pages use the last of duplicate keys, so an overridden "name" must not count as masking the value.
-            secret_keys = find_secret_keys(dict(value).items())
+            keys = [(key, find_secret(key, path, is_key=True)) for key, _child in value]
+            # A guess beside a masked key would be a duplicate key if it were right.
+            owners = {secret.owner for _key, secret in keys if secret}
+            if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
+                raise _refuse("moved_mask", path)
             return JSONObject(
-                (key, visit(child, (*path, f".{key}"), under_secret_key=under_secret_key or key in secret_keys))
-                for key, child in value
+                (secret.value if secret else key, visit(child, (*path, ".", key)))
+                for (key, secret), (_key, child) in zip(keys, value, strict=True)
             )
         if isinstance(value, list):
-            return [
-                visit(child, (*path, f"[{index}]"), under_secret_key=under_secret_key or is_secret_item(value, index))
-                for index, child in enumerate(value)
-            ]
-        if not isinstance(value, str) or MASK not in value:
-            return value
+            return [visit(child, (*path, f"[{index}]")) for index, child in enumerate(value)]
+        secret = find_secret(value, path, is_key=False)
+        return getattr(secret, attribute) if secret else value
 
-        match = _NUMBERED_MASK.search(value)
-        secret = secrets.get(int(match[1])) if match else None
-        if secret is None:
-            code, problem = "unknown_mask", _("has an unknown mask at %(path)s; keep each mask with its number")
-        elif secret.placeholder != value:
-            code, problem = "edited_mask", _("has edited text around the mask at %(path)s; enter the whole value")
-        elif secret.masked_by_key and not under_secret_key:
-            code, problem = "moved_mask", _("has a mask at %(path)s, where its value would be shown")
-        else:
-            return secret.value
-        raise field_error("payload", problem % {"path": "".join(path)}, code=code)
-
-    return visit(document, ("$",), under_secret_key=False)
+    return visit(document, ("$",))
 
 
-def mask_new_secrets(value: Any, *, has_secret_key: bool = False) -> Any:
-    """Mask the secrets that the user has entered, for a preview. Existing masks are left unchanged."""
-    if has_secret_key and not (isinstance(value, str) and _NUMBERED_MASK.fullmatch(value)):
-        return _("%(mask)s (new)") % {"mask": MASK}
-    if isinstance(value, JSONObject):
-        secret_keys = find_secret_keys(value)
-        return JSONObject((key, mask_new_secrets(child, has_secret_key=key in secret_keys)) for key, child in value)
+def _find_shown(
+    value: Any, shown: Any, secrets: Mapping[int, Secret], path: tuple[str, ...] = ("$",)
+) -> Iterator[tuple[int, tuple[str, ...]]]:
+    """Yield the number and path of each mask whose value the walker hides less than before.
+
+    Keys are not checked, because the walker masks a key in the same way wherever it is.
+    """
+    if _is_masked_by_position(shown):
+        return
     if isinstance(value, list):
-        return [
-            mask_new_secrets(child, has_secret_key=is_secret_item(value, index)) for index, child in enumerate(value)
-        ]
-    return mask_text(value) if isinstance(value, str) and MASK not in value else value
+        is_object = isinstance(value, JSONObject)
+        children = shown.values() if isinstance(shown, dict) else shown if isinstance(shown, list) else repeat(None)
+        for index, (member, shown_child) in enumerate(zip(value, children, strict=False)):
+            child, step = (member[1], (".", member[0])) if is_object else (member, (f"[{index}]",))
+            yield from _find_shown(child, shown_child, secrets, path + step)
+    elif (number := _get_number(value)) is not None:
+        before = secrets[number].shown
+        if _is_masked_by_position(before) or shown != before:
+            yield number, path
+
+
+def _get_number(value: Any) -> int | None:
+    """Return the number of the mask in a string, 0 if the mask has none, or None if there is no mask."""
+    if not isinstance(value, str) or MASK not in value:
+        return None
+    match = _NUMBERED_MASK.search(value)
+    return int(match[1]) if match else 0
+
+
+def _is_masked_by_position(shown: Any) -> bool:
+    return isinstance(shown, Masked) and shown.is_by_position
+
+
+def _refuse(code: str, path: Sequence[str]) -> ValidationError:
+    problems = {
+        "unknown_mask": _("has an unknown mask at %(path)s; keep each mask with its number"),
+        "edited_mask": _("has edited text around the mask at %(path)s; enter the whole value"),
+        "copied_mask": _("has too many copies of the mask at %(path)s"),
+        "moved_mask": _("has a mask at %(path)s, where its value would be shown"),
+    }
+    return field_error("payload", problems[code] % {"path": excerpt("".join(path), 300)}, code=code)
 
 
 def strip_mask_numbers(text: str) -> str:

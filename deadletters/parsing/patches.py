@@ -18,8 +18,8 @@ from jsonpointer import JsonPointer, JsonPointerException, resolve_pointer
 from deadletters.common.text import make_storable
 from deadletters.models.reasons import ItemReason
 from deadletters.parsing import editable_json
-from deadletters.parsing.editable_json import DiffLine, JSONObject
-from deadletters.parsing.masked_json import RawJSON, dump_json
+from deadletters.parsing.editable_json import DiffLine
+from queues.core.json_text import JSONObject, RawJSON, dump_json
 from queues.core.redaction import MASK, mask_text
 
 MAX_PATCH_LENGTH = 20_000
@@ -63,11 +63,12 @@ class PatchResult:
     text: str
     before: Any
     after: Any
+    has_secrets: bool
 
     @property
     def is_changed(self) -> bool:
         # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
-        return editable_json.dump_compact(self.before) != editable_json.dump_compact(self.after)
+        return dump_json(self.before) != dump_json(self.after)
 
     def diff(self) -> list[DiffLine]:
         """Return the changed lines, with both old and new secrets masked."""
@@ -127,10 +128,10 @@ class Patch:
             raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
 
         try:
-            text = editable_json.dump_compact(editable_json.restore_secrets(after, secrets))
+            text = dump_json(editable_json.restore_secrets(after, secrets))
         except ValidationError as error:
             raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET) from error
-        return PatchResult(text=text, before=before, after=after)
+        return PatchResult(text=text, before=before, after=after, has_secrets=bool(secrets))
 
 
 def _invalid(message: str) -> ValidationError:

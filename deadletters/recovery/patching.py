@@ -20,12 +20,13 @@ from deadletters.letters.queries import versions
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun
 from deadletters.models.reasons import ItemReason, format_reason
-from deadletters.parsing.editable_json import DiffLine, dump_compact
+from deadletters.parsing.editable_json import DiffLine
 from deadletters.parsing.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
+from queues.core.json_text import dump_json
 from queues.core.payloads import EncodedPayload, encode_bytes
 from queues.models import Source
 
@@ -175,11 +176,11 @@ def _apply(patch: Patch, letter: DeadLetter, payload: bytes) -> tuple[PatchResul
     result = patch.apply(payload)
     if letter.origin and result.is_changed:
         try:
-            edit.check_task_edit(letter, dump_compact(result.before), dump_compact(result.after))
+            edit.check_task_edit(letter, dump_json(result.before), dump_json(result.after))
         except ValidationError as error:
             raise PatchMismatch(ItemReason.NOT_TASK_ARGUMENTS) from error
     try:
-        return result, encode_bytes(result.text.encode(), limits=conf().payload_limits())
+        return result, encode_bytes(result.text.encode(), limits=conf().payload_limits(), keep_bytes=result.has_secrets)
     except InvalidMessage as error:
         raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
 

@@ -12,8 +12,9 @@ from deadletters.audit import log, queries
 from deadletters.audit.descriptions import describe
 from deadletters.core import permissions
 from deadletters.filters import AuditFilter
-from deadletters.parsing.masked_json import mask_json
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
+from queues.core.json_text import RawJSON
+from queues.core.masking import mask_json
 from queues.core.redaction import mask_text
 
 MAX_ACTIONS = 100_000
@@ -63,7 +64,11 @@ def _serialize_entry(entry: queries.AuditEntry) -> dict[str, Any]:
         "group": action.group_id and str(action.group_id),
         "run": action.run_id and str(action.run_id),
         "message": action.message_id and str(action.message_id),
-        "before": entry.before and mask_json(entry.before, max_characters=queries.MAX_JSON_LENGTH),
-        "after": entry.after and mask_json(entry.after, max_characters=queries.MAX_JSON_LENGTH),
+        "before": _mask_values(entry.before),
+        "after": _mask_values(entry.after),
         "reason": mask_text(action.reason),
     }
+
+
+def _mask_values(text: str | None) -> RawJSON | None:
+    return RawJSON(mask_json(text, is_complete=len(text) <= queries.MAX_JSON_LENGTH).text) if text else None

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Any
 
 from deadletters.common.text import escape_controls
-from deadletters.parsing.masked_json import RawJSON, dump_json
+from queues.core.json_text import RawJSON, dump_json
 
 # Depending on its locale, a spreadsheet splits cells at semicolons or tabs. It then ignores our quoting, so a formula
 # can also start after one of those or after a line break. Some locales accept the full-width operators too.

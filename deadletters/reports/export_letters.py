@@ -18,17 +18,17 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
+from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, Note, Occurrence
-from deadletters.parsing.masked_json import dump_json, mask_json
 from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
+from queues.core.json_text import RawJSON, dump_json
+from queues.core.masking import MaskedJSON
 from queues.core.redaction import mask_subject, mask_text
 
 MAX_LETTERS = 100_000
-MAX_PAYLOAD = 2 * 1024 * 1024
-"""Characters of a payload in the export of a single letter."""
 
 _STATUS_NAMES: dict[int, str] = {value: name for name, value in STATUSES.items()}
 DISPOSITION_NAMES: dict[int, str] = {value: name for name, value in DISPOSITIONS.items()}
@@ -108,16 +108,16 @@ def _serialize_common(letter: DeadLetter) -> dict[str, Any]:
     return {
         "dead_letter_id": str(letter.pk),
         "message_id": str(letter.source_id),
-        "source": _SOURCE_NAMES.get(letter.source_table, letter.source_table),
-        "type": mask_text(letter.message_type),
+        "source": mask_field(_SOURCE_NAMES.get(letter.source_table, letter.source_table)),
+        "type": mask_field(letter.message_type),
         "stream_id": letter.stream_id and str(letter.stream_id),
-        "destination": letter.destination and mask_text(letter.destination),
-        "perspective": letter.perspective_name,
+        "destination": mask_field(letter.destination),
+        "perspective": mask_field(letter.perspective_name),
         "status": _STATUS_NAMES[letter.recovery_status],
         "disposition": DISPOSITION_NAMES[letter.operator_disposition],
-        "owner": letter.owner,
+        "owner": mask_field(letter.owner),
         "reason": reason_name(letter.failure_reason),
-        "cause": letter.cause,
+        "cause": mask_field(letter.cause),
         "attempts": letter.attempts_when_dlq,
         "delays": letter.delays_when_dlq,
         "times_dead_lettered": letter.occurrence_count,
@@ -125,7 +125,7 @@ def _serialize_common(letter: DeadLetter) -> dict[str, Any]:
         "dead_lettered_at": format_time(letter.dead_lettered_at),
         "first_dead_lettered_at": format_time(letter.first_dead_lettered_at),
         "recovered_at": format_time(letter.recovered_at),
-        "build": letter.generation,
+        "build": mask_field(letter.generation),
         "fingerprint": letter.error_fingerprint,
         "payload_bytes": letter.envelope_bytes,
     }
@@ -142,32 +142,40 @@ def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
         "more_subjects": letter.subject_count - len(letter.first_subjects),
         "has_exact_bytes": letter.has_exact_bytes,
     }
-    if with_payload and letter.payload_json is None:
-        row |= {"payload": None, "payload_omitted": "The payload is too large. Export this letter separately."}
-    elif with_payload:
-        row["payload"] = mask_json(letter.payload_json, max_characters=export_queries.MAX_LISTED_PAYLOAD)
-    return row
+    if not with_payload:
+        return row
+    if (payload := export_queries.mask_listed_payload(letter)) is None:
+        return row | {"payload": None, "payload_omitted": "The payload is too large. Export this letter separately."}
+    return row | _serialize_payload(payload)
 
 
 def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
     """Serialize a letter loaded by `detail.get_letter`."""
-    failure_json = detail.get_failure_json(letter)
+    contents = mask_letter(letter)
     return {
         **_serialize_common(letter),
         "fingerprint_version": letter.error_fingerprint_version,
         "original_message_id": letter.original_id and str(letter.original_id),
-        "error": letter.error_text and mask_text(letter.error_text),
+        "error": contents.error,
         "warnings": [mask_text(warning) for warning in letter.get_warnings()],
-        "detail": failure_json and mask_json(failure_json, max_characters=MAX_PAYLOAD),
+        "detail": None if contents.detail.value is None else RawJSON(contents.detail.text),
         "subjects": [
             {"type": mask_text(subject.type), "id": mask_subject(subject.type, subject.id)}
             for subject in detail.get_subjects(letter)
         ],
         "occurrences": [_serialize_occurrence(occurrence) for occurrence in detail.get_occurrences(letter)],
         "notes": [serialize_note(note) for note in detail.get_notes(letter)],
-        "metadata": mask_json(letter.metadata, max_characters=MAX_PAYLOAD),
+        "metadata": RawJSON(contents.metadata.text),
         "payload_version": letter.edited_version or 1,
-        "payload": mask_json(letter.envelope, "event_data", max_characters=MAX_PAYLOAD),
+        **_serialize_payload(contents.payload),
+    }
+
+
+def _serialize_payload(payload: MaskedJSON) -> dict[str, Any]:
+    return {
+        "payload": RawJSON(payload.text),
+        "payload_hidden": payload.hidden_reason or None,
+        "payload_is_decoded": payload.is_decoded,
     }
 
 
@@ -180,16 +188,16 @@ def _serialize_occurrence(occurrence: Occurrence) -> dict[str, Any]:
     return {
         "number": occurrence.number,
         "at": format_time(occurrence.dead_lettered_at),
-        "build": occurrence.generation,
-        "cause": occurrence.cause,
+        "build": mask_field(occurrence.generation),
+        "cause": mask_field(occurrence.cause),
         "reason": reason_name(occurrence.failure_reason),
-        "error": occurrence.error_text and mask_text(occurrence.error_text),
-        "last_reported_error": occurrence.last_reported_error and mask_text(occurrence.last_reported_error),
+        "error": mask_field(occurrence.error_text),
+        "last_reported_error": mask_field(occurrence.last_reported_error),
         "attempts": occurrence.attempts,
         "delays": occurrence.delays,
         "recovery_sent_at": format_time(occurrence.recovery_sent_at),
-        "recovery_by": occurrence.recovery_actor,
+        "recovery_by": mask_field(occurrence.recovery_actor),
         "recovery_outcome": occurrence.outcome,
-        "skip_reason": occurrence.skip_reason,
+        "skip_reason": mask_field(occurrence.skip_reason),
         "recovery_ended_at": format_time(occurrence.recovery_ended_at),
     }

@@ -6,16 +6,17 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.db.models import Case, Func, IntegerField, JSONField, Prefetch, Q, QuerySet, TextField, When
-from django.db.models.fields.json import KeyTransform
-from django.db.models.functions import Cast, Coalesce, Left
+from django.db.models import Func, IntegerField, Prefetch, Q, QuerySet
+from django.db.models.functions import Coalesce
 
 from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange
 from deadletters.filters import LetterFilter
+from deadletters.letters.masked import mask_letter, with_contents
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
+from queues.core.masking import MaskedJSON
 
 PAGE_SIZE = 2_000
 """Letters matched per query. This exceeds `CHUNK_SIZE` because each such query may need a scan."""
@@ -53,7 +54,7 @@ def iter_chunks(filters: LetterFilter, limit: int, *, now: datetime, with_payloa
     """Yield up to `limit` matching letters in chunks, newest first.
 
     Each letter has the extra attributes `first_subjects`, `subject_count` and `has_exact_bytes`. If `with_payload` is
-    True it also has `payload_json`, which is None for a payload larger than `MAX_LISTED_PAYLOAD` bytes.
+    True it can be passed to `mask_listed_payload`.
     """
     remaining = limit
     while remaining > 0 and (rows := listing.get_rows(filters, min(PAGE_SIZE, remaining), now=now)):
@@ -71,21 +72,29 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
         .annotate(has_exact_bytes=Q(envelope_raw__isnull=False))
         .prefetch_related(Prefetch("subjects", subjects, to_attr="first_subjects"))
     )
-    if with_payload:
-        # SQL writers may not record a size. The stored size is compressed, so the text is truncated as well.
-        size = Coalesce("envelope_bytes", Func("envelope", function="pg_column_size", output_field=IntegerField()))
-        payload = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
-        text = Left(Cast(payload, TextField()), MAX_LISTED_PAYLOAD + 1)
-        queryset = queryset.alias(size=size).annotate(
-            payload_json=Case(When(size__lte=MAX_LISTED_PAYLOAD, then=text), output_field=TextField())
-        )
+    # SQL writers may not record a size. The stored size is compressed, so `with_contents` truncates as well.
+    size = Coalesce("envelope_bytes", Func("envelope", function="pg_column_size", output_field=IntegerField()))
     by_id = queryset.in_bulk([row.letter.pk for row in rows])
+    small = (
+        DeadLetter.objects.alias(size=size).filter(size__lte=MAX_LISTED_PAYLOAD).only("source_table", "message_type")
+    )
+    contents: Any = with_contents(small, MAX_LISTED_PAYLOAD).in_bulk(by_id) if with_payload else {}
     letters = []
     for row in rows:
         if letter := by_id.get(row.letter.pk):  # It may have been purged in the meantime.
             letter.subject_count = row.more_subjects + bool(row.subject)
+            letter.contents = contents.get(letter.pk)
             letters.append(letter)
     return letters
+
+
+def mask_listed_payload(letter: Any) -> MaskedJSON | None:
+    """Return the payload of a letter from `iter_chunks`, or None if it is longer than `MAX_LISTED_PAYLOAD`."""
+    contents = letter.contents
+    if contents is None or max(len(contents.payload_start), len(contents.worker_view or "")) > MAX_LISTED_PAYLOAD:
+        return None
+    payload = mask_letter(contents).payload
+    return payload if len(payload.text) <= MAX_LISTED_PAYLOAD else None  # Decoding can make it much longer.
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,6 +6,15 @@ CREATE FUNCTION deadletters_error_line(p_error text) RETURNS text LANGUAGE sql I
     SELECT left(split_part(ltrim(left(p_error, 2000), E' \t\r\n'), E'\n', 1), 300)
 $$;
 
+-- Returns the first p_length characters of a jsonb value, or '' if PostgreSQL cannot write it as text. A few kilobytes
+-- of numbers such as 1e100000 exceed its limit of 1 GB, and one such row must not break a query for many.
+CREATE FUNCTION deadletters_json_start(p_value jsonb, p_length integer) RETURNS text LANGUAGE plpgsql STABLE STRICT AS $$
+BEGIN
+    RETURN left(p_value::text, p_length);
+EXCEPTION WHEN program_limit_exceeded THEN
+    RETURN '';
+END $$;
+
 -- Returns a fixed-size hash of a subject, because its type and id can be too long to index.
 CREATE FUNCTION deadletters_subject_key(p_type text, p_id text) RETURNS uuid LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT md5(length(p_type)::text || ':' || p_type || ':' || p_id)::uuid

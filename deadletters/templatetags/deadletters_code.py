@@ -1,4 +1,4 @@
-"""Filters that mask and highlight tracebacks and JSON. The colours are in code.css."""
+"""Filters that format and highlight masked tracebacks and JSON. The colours are in code.css."""
 
 from django import template
 from django.utils.safestring import SafeString, mark_safe
@@ -10,10 +10,12 @@ from pygments.lexers.python import PythonLexer
 from pygments.token import Comment, Name, Number, Text
 
 from deadletters.parsing import json_display
+from queues.core.masking import MaskedJSON
 
 register = template.Library()
 register.filter(json_display.format_json)
-register.filter("masked_headers", json_display.get_headers)
+register.filter(json_display.format_pairs)
+register.filter("member", MaskedJSON.get)
 
 
 class FrameLexer(RegexLexer):
@@ -45,12 +47,6 @@ def highlight_frames(text: str) -> SafeString:
 def highlight_json(text: str) -> SafeString:
     """Highlight an already masked JSON text, which may be incomplete."""
     return _highlight(text, JsonLexer())
-
-
-@register.filter
-def has_detail(failure_json: str | None) -> bool:
-    """Return True if a structured failure has a `detail` key."""
-    return '"detail":' in (failure_json or "")
 
 
 def _highlight(text: str, lexer: Lexer) -> SafeString:

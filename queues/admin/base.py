@@ -1,13 +1,13 @@
 """A read-only ModelAdmin for large tables, and display columns that mask secrets."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
 from django.contrib.admin.utils import display_for_value
 from django.contrib.admin.views.main import ChangeList
 from django.core.exceptions import ValidationError
-from django.db.models import Model, Q, QuerySet
+from django.db.models import CharField, Model, Q, QuerySet, TextField
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
@@ -89,7 +89,17 @@ class ReadOnlyAdmin(_Admin):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         fields = [field for field in self.opts.concrete_fields if field.name not in self.deferred_fields]
-        return [field.attname for field in sorted(fields, key=lambda field: not field.primary_key)]
+        names = [field.attname for field in sorted(fields, key=lambda field: not field.primary_key)]
+        return self.mask_text_fields(names)
+
+    def get_list_display(self, request: HttpRequest) -> list[Any]:
+        return self.mask_text_fields(self.list_display, MAX_LINE)
+
+    def mask_text_fields(self, names: Iterable[Any], limit: int = MAX_TEXT) -> list[Any]:
+        """Replace the names of text fields, which a sender may control, with masked columns."""
+        fields = self.opts.concrete_fields
+        texts = {field.name for field in fields if isinstance(field, CharField | TextField) and not field.choices}
+        return [masked(name, limit=limit) if name in texts else name for name in names]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return self.get_fields(request, obj)
@@ -115,6 +125,7 @@ def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
         text = getattr(row, name)
         return EMPTY if text is None else mask_and_truncate(text, limit)
 
+    column.__name__ = name  # The admin derives the column's CSS class from it.
     return column
 
 

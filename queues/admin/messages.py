@@ -6,7 +6,7 @@ from django.contrib import admin
 from django.db.models import Q
 from django.http import HttpRequest
 
-from queues.admin.base import MAX_LINE, ReadOnlyAdmin, masked, table
+from queues.admin.base import ReadOnlyAdmin, table
 from queues.admin.records import cursor_table
 from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, Stream
 
@@ -17,8 +17,7 @@ class QueueTableAdmin(ReadOnlyAdmin):
     """Base admin for the queue tables. Lists are ordered by id, because an extra index would slow down writes."""
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        names = [name for name in super().get_fields(request, obj) if name != "error"]
-        return [*names, masked("error"), "stream"]
+        return [*super().get_fields(request, obj), "stream"]
 
     @admin.display(description="stream state")
     def stream(self, row: Any) -> str:
@@ -48,7 +47,7 @@ class MessageAdmin(QueueTableAdmin):
 class InboxMessageAdmin(MessageAdmin):
     list_display = (
         "message_id", "message_type", "received_at", "scheduled_for", "attempts", "delays", "lease_expiry",
-        masked("error", limit=MAX_LINE),
+        "error",
     )  # fmt: skip
 
 
@@ -56,7 +55,7 @@ class InboxMessageAdmin(MessageAdmin):
 class OutboxMessageAdmin(MessageAdmin):
     list_display = (
         "message_id", "message_type", "destination", "created_at", "scheduled_for", "attempts", "delays",
-        masked("error", limit=MAX_LINE),
+        "error",
     )  # fmt: skip
 
 
@@ -67,7 +66,7 @@ class PerspectiveEventAdmin(QueueTableAdmin):
     ordering = ("-event_work_id",)
     list_display = (
         "event_work_id", "perspective_name", "stream_id", "created_at", "scheduled_for", "attempts",
-        masked("error", limit=MAX_LINE),
+        "error",
     )  # fmt: skip
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:

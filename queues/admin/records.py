@@ -6,7 +6,7 @@ from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from queues.admin.base import MAX_LINE, ReadOnlyAdmin, masked, table
+from queues.admin.base import MAX_LINE, ReadOnlyAdmin, table
 from queues.core.redaction import mask_and_truncate
 from queues.models import (
     DeliveryLogEntry,
@@ -50,9 +50,5 @@ class DeliveryLogAdmin(ReadOnlyAdmin):
     ordering = ("-id",)
     list_display = (
         "logged_at", "source", "message_id", "attempt", "outcome", "duration_ms", "generation",
-        masked("failure_message", limit=MAX_LINE),
+        "failure_message",
     )  # fmt: skip
-
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        names = [name for name in super().get_fields(request, obj) if name != "failure_message"]
-        return [*names, masked("failure_message")]

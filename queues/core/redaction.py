@@ -6,7 +6,7 @@ The MASK_KEYS and MASK_PATTERNS settings add to the built-in rules.
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from os.path import commonprefix
@@ -34,8 +34,6 @@ DEFAULT_KEYS = frozenset(
         "card_number", "cardnumber", "pan", "cvv", "cvc", "iban", "ssn",
     }
 )  # fmt: skip
-MAX_DEPTH = 200
-"""Values that are nested deeper than this are masked entirely."""
 
 _MIN_SUFFIX_LENGTH = 6
 """Keys of this length also match at the end of a word: `adminpassword` is a secret, but `span` is not a `pan`."""
@@ -202,28 +200,11 @@ def _is_secret_name(value: object) -> bool:
     return isinstance(value, str) and bool(re.fullmatch(r"[\w.\[\]-]{1,100}", value)) and is_secret(value)
 
 
-def mask(value: Any, _depth: int = MAX_DEPTH) -> Any:
-    """Return a copy of a JSON value in which secret fields, and secrets inside strings, are masked."""
-    if _depth <= 0:
-        return MASK
-    if isinstance(value, Mapping):
-        secret_keys = find_secret_keys(value.items())
-        return {mask_key(key): MASK if key in secret_keys else mask(item, _depth - 1) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return [value[0], MASK] if is_secret_item(value, 1) else [mask(item, _depth - 1) for item in value]
-    return mask_text(value) if isinstance(value, str) else value
-
-
 def mask_tokens(text: str) -> str:
     """Mask recovery tokens and source tokens, and nothing else."""
     if "dlr_" in text:
         text = TOKEN_PATTERN.sub(MASK, text)
     return SOURCE_TOKEN_PATTERN.sub(MASK, text) if "dls_" in text else text
-
-
-def mask_key(key: Any) -> Any:
-    """Mask a token in a field name. Other rules do not apply, because names must stay distinct."""
-    return mask_tokens(key) if isinstance(key, str) else key
 
 
 def mask_subject(subject_type: str, subject_id: str) -> str:

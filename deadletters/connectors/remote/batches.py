@@ -14,9 +14,9 @@ from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.storage import try_lock_source
 from deadletters.core.timeouts import statement_timeout
-from deadletters.parsing.masked_json import RawJSON
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
+from queues.core.json_text import RawJSON
 from queues.core.payloads import exceeds_depth, fold_nested, parse_members
 from queues.core.redaction import mask_tokens
 

@@ -4,10 +4,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from django.db.models import Q, TextField
+from django.db.models import Q
 from django.db.models.fields.json import KT
-from django.db.models.functions import Cast, Left
+from django.db.models.functions import Left
 
+from deadletters.letters.masked import with_contents
 from deadletters.letters.queries.versions import get_versions
 from deadletters.models import (
     DeadLetter,
@@ -42,27 +43,17 @@ class LetterRecords:
 
 
 def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
-    """Return a letter. The raw payload bytes and source row are deferred.
+    """Return a letter that can be passed to `mask_letter`.
 
     With `lock`, the letter is locked until the transaction ends.
 
     Raises:
         DeadLetter.DoesNotExist: There is no such letter.
     """
-    letters = DeadLetter.objects.defer("envelope_raw", "source_row", "failure_detail").annotate(
-        failure_detail_json=Cast("failure_detail", TextField()), stream_name=KT("metadata__stream")
-    )
+    letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
     if lock:
         letters = letters.select_for_update()
     return letters.get(pk=dead_letter_id)
-
-
-def get_failure_json(letter: DeadLetter) -> str | None:
-    """Return the failure detail of a letter loaded by `get_letter`.
-
-    It is left as JSON text because other SQL clients can store values nested too deeply for Python's parser.
-    """
-    return getattr(letter, "failure_detail_json", None)
 
 
 def get_stream_name(letter: DeadLetter) -> str | None:

@@ -8,7 +8,7 @@ from django.db.models import Func, IntegerField, QuerySet, TextField
 from django.db.models.functions import Cast
 
 from deadletters.models import DeadLetter
-from deadletters.parsing.masked_json import mask_json
+from queues.core.masking import MaskedJSON, mask_json
 
 SCAN_LIMIT = 1_000
 MAX_BYTES = 64 * 1024
@@ -37,5 +37,10 @@ def find_ids(letters: QuerySet[DeadLetter], term: str) -> Sequence[UUID]:
     return [
         letter_id
         for letter_id, body in candidates.values_list("pk", "body")
-        if escaped_term.casefold() in mask_json(body, "event_data", max_characters=MAX_CHARACTERS).text.casefold()
+        if escaped_term.casefold() in _mask(body).text.casefold()
     ]
+
+
+def _mask(envelope: str) -> MaskedJSON:
+    document = mask_json(envelope)
+    return document.get("event_data") or document

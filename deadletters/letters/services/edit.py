@@ -13,14 +13,15 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_letter
 from deadletters.common import typed_json
-from deadletters.common.text import make_storable
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message, field_error
 from deadletters.core.labels import get_label
 from deadletters.letters.actions import ACTIONS
+from deadletters.letters.masked import mask_letter
 from deadletters.letters.queries import versions
+from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.models.reasons import ItemReason
@@ -28,8 +29,8 @@ from deadletters.parsing import celery_tasks, editable_json
 from deadletters.parsing.editable_json import DiffLine, Secret
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
+from queues.core.json_text import dump_json
 from queues.core.payloads import EncodedPayload, encode_bytes
-from queues.core.redaction import mask_text
 from queues.models import Source
 
 MAX_VERSIONS = 100
@@ -45,7 +46,7 @@ class Draft:
     Attributes:
         row_version: The letter's version, to be submitted with the edit.
         text: Indented JSON in which each secret is replaced by a numbered mask.
-        is_json: False if the payload is not JSON. It must then be replaced entirely.
+        is_json: False if the payload is not JSON. `text` is then empty, and must be replaced entirely.
         secrets: The original values by mask number. Never send these to the client.
     """
 
@@ -69,12 +70,15 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
     Raises:
         PermissionDenied: The user may not edit payloads.
         DeadLetter.DoesNotExist: There is no such letter.
-        ValidationError: The payload is larger than `max_bytes`.
+        ValidationError: The payload is larger than `max_bytes`, or is shown by a decoder.
     """
     authorize_letter(user, EDIT.permission, dead_letter_id)
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
     row_version = DeadLetter.objects.values_list("row_version", flat=True).get(pk=dead_letter_id)
     text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes)
+    # Our own handlers accept only JSON, so their other payloads can be replaced. Another system expects its format.
+    if not is_json and (letter := get_letter(dead_letter_id)).origin and mask_letter(letter).payload.is_decoded:
+        raise field_error("payload", _("cannot be edited: it is not JSON, and is only shown decoded"), code="decoded")
     return Draft(row_version=row_version, text=text, is_json=is_json, secrets=secrets)
 
 
@@ -86,15 +90,14 @@ def preview(
     value, _payload = _validate_edit(dead_letter_id, draft, text, row_version)
     edited = editable_json.dump_indented(editable_json.mask_new_secrets(value))
     try:
-        original, _secrets, _is_json = _load_masked(dead_letter_id, 1, MAX_PAYLOAD_BYTES)
+        original = _load_masked(dead_letter_id, 1, max_bytes)[0]
     except DeadLetterPayload.DoesNotExist:
-        original = draft.text
-    return Preview(
-        from_current=editable_json.diff_lines(draft.text, edited),
-        from_original=editable_json.diff_lines(
-            editable_json.strip_mask_numbers(original), editable_json.strip_mask_numbers(edited)
-        ),
-    )
+        from_original = _diff_versions(draft.text, edited)
+    except ValidationError as error:
+        from_original = [DiffLine(kind="gap", text=error_message(error))]
+    else:
+        from_original = _diff_versions(original, edited)
+    return Preview(from_current=editable_json.diff_lines(draft.text, edited), from_original=from_original)
 
 
 @transaction.atomic
@@ -141,6 +144,10 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
     """
     authorize(user, permissions.VIEW)
     old, new = (_load_masked(dead_letter_id, number, max_bytes)[0] for number in (with_version, version))
+    return _diff_versions(old, new)
+
+
+def _diff_versions(old: str, new: str) -> Sequence[DiffLine]:
     return editable_json.diff_lines(editable_json.strip_mask_numbers(old), editable_json.strip_mask_numbers(new))
 
 
@@ -184,16 +191,16 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
 
 
 def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> tuple[str, dict[int, Secret], bool]:
-    """Return a payload's masked text, its secrets by mask number, and whether it is JSON."""
-    size = versions.get_size(dead_letter_id, version)
-    if size > max_bytes:
-        message = _("has %(size)s bytes; at most %(limit)s can be edited or compared here")
-        raise field_error("payload", message % {"size": f"{size:,}", "limit": f"{max_bytes:,}"}, code="too_large")
-    text = versions.get_text(dead_letter_id, version)
+    """Return a payload's masked text, its secrets by mask number, and whether it is JSON. If not, the text is empty."""
+    data = versions.get_first_bytes(dead_letter_id, max_bytes + 1, version)
+    if len(data) > max_bytes:
+        message = _("is too large; at most %(limit)s bytes can be edited or compared here")
+        raise field_error("payload", message % {"limit": f"{max_bytes:,}"}, code="too_large")
     try:
-        value, secrets = editable_json.mask_secrets(editable_json.parse(text))
-    except ValidationError:
-        return mask_text(make_storable(text)), {}, False
+        document = editable_json.parse(data.decode())
+    except (UnicodeDecodeError, ValidationError):
+        return "", {}, False
+    value, secrets = editable_json.mask_secrets(document)
     return editable_json.dump_indented(value), secrets, True
 
 
@@ -207,13 +214,13 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
 
     limits = conf().payload_limits()
     value = editable_json.parse(text, limits.max_depth)
-    unmasked = editable_json.dump_compact(editable_json.restore_secrets(value, draft.secrets))
+    unmasked = dump_json(editable_json.restore_secrets(value, draft.secrets))
     # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
     if draft.is_json and editable_json.dump_indented(value) == draft.text:
         raise field_error("payload", _("is unchanged"), code="unchanged")
     check_task_edit(letter, draft.text, text)
     try:
-        return value, encode_bytes(unmasked.encode("utf-8", "backslashreplace"), limits=limits)
+        return value, encode_bytes(unmasked.encode(), limits=limits, keep_bytes=bool(draft.secrets))
     except InvalidMessage as error:
         raise field_error(
             "payload", _("cannot be sent: %(error)s") % {"error": error}, code="invalid_message"

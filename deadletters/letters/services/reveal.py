@@ -9,19 +9,19 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import authorize_letter
-from deadletters.common.text import escape_controls, make_storable, truncate
+from deadletters.common.text import escape_controls, truncate
 from deadletters.core.exceptions import field_error
 from deadletters.letters.actions import ACTIONS
+from deadletters.letters.masked import mask_letter
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter
 from deadletters.parsing.hexdump import hexdump
-from deadletters.parsing.pointers import MAX_POINTER, get_masked_value
+from queues.core.json_text import dump_json
 from queues.core.redaction import mask_text
 
 MAX_VALUE_LENGTH = 16_000
-MAX_PAYLOAD_BYTES = 16 * 1024 * 1024
 HEXDUMP_BYTES = 4_096
 
 
@@ -47,7 +47,7 @@ def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) ->
     Raises:
         PermissionDenied: The user may not reveal values.
         DeadLetter.DoesNotExist: There is no such letter.
-        ValidationError: The reason is blank, the field is not masked, or the payload is too large.
+        ValidationError: The reason is blank, or the field is not masked.
     """
     actor = authorize_letter(user, ACTIONS["reveal"].permission, dead_letter_id)
     reason = clean_reason(reason)
@@ -63,14 +63,18 @@ def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
         data = versions.get_first_bytes(letter.pk, HEXDUMP_BYTES)
         return RevealedValue(field=f"the first {len(data):,} bytes", text=hexdump(data), is_bytes=True)
 
-    pointer = make_storable(field).partition(":")[2][:MAX_POINTER]
-    if field.startswith("payload:"):
-        if versions.get_size(letter.pk) > MAX_PAYLOAD_BYTES:
-            raise field_error("field", _("is in a payload that is too large to display; download it"), code="too_large")
-        label, document = "payload", versions.get_text(letter.pk)
-    elif field.startswith("header:"):
-        label, document, pointer = "metadata", letter.metadata, f"/headers{pointer}"
+    kind, _colon, pointer = field.partition(":")
+    if kind == "payload":
+        label, document = "payload", mask_letter(letter).payload
+    elif kind == "header":
+        label, document, pointer = "metadata", mask_letter(letter).metadata, f"/headers{pointer}"
     else:
         raise field_error("field", _("cannot be revealed"))
-    text = escape_controls(truncate(get_masked_value(document, pointer), MAX_VALUE_LENGTH))
+    secret = next((value for found, value in document.iter_secrets() if found == pointer), None)
+    if secret is None and document.hidden_reason and kind == "payload":
+        raise field_error("field", _("is not in the part of the payload that is shown; download it"), code="hidden")
+    if secret is None:
+        raise field_error("field", _("does not exist or is not masked"), code="not_masked")
+    original = secret.original if isinstance(secret.original, str) else dump_json(secret.original)
+    text = escape_controls(truncate(original, MAX_VALUE_LENGTH))
     return RevealedValue(field=mask_text(f"{label} {pointer or '/'}"), text=text)

@@ -13,7 +13,7 @@ from django.contrib.auth import get_user_model
 from django.core.management.base import CommandError, OutputWrapper
 
 from deadletters.common.text import escape_controls
-from deadletters.parsing.masked_json import dump_json
+from queues.core.json_text import dump_json
 
 SUCCESS = 0
 FAILURE = 1

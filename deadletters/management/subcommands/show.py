@@ -17,8 +17,8 @@ from deadletters.management.subcommands.options import (
     get_filter,
     get_limit,
 )
-from deadletters.parsing.masked_json import RawJSON
 from deadletters.reports import export_letters
+from queues.core.json_text import RawJSON
 
 
 def register(subparsers: Any) -> None:

@@ -4,11 +4,12 @@ from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
-from django.db.models import F, TextField
-from django.db.models.functions import Cast
+from django.db.models import F
 
+from deadletters.letters.masked import mask_column, mask_payload, select_json, select_payload
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
+from queues.core.masking import MaskedJSON
 from queues.core.sources import PERSPECTIVES
 from queues.models import StoredEvent
 from queues.store.controls import database_now
@@ -18,16 +19,16 @@ from queues.store.controls import database_now
 class MessageDetail:
     """A queued message with its body and last error.
 
-    `failure_detail`, `event_data` and `metadata` are unmasked JSON text. `event_data` is None if a perspective
-    message refers to an event that is missing from the event store.
+    `error` is not masked. `payload` is None if a perspective message refers to an event that is missing from the event
+    store.
     """
 
     message: QueuedMessage
     error: str | None
-    failure_detail: str | None
+    failure_detail: MaskedJSON
     message_type: str
-    event_data: str | None
-    metadata: str
+    payload: MaskedJSON | None
+    metadata: MaskedJSON
     body_bytes: int | None
     now: datetime
 
@@ -35,23 +36,24 @@ class MessageDetail:
 def get_message(source: str, message_id: UUID) -> MessageDetail:
     """Return a queued message, or raise ObjectDoesNotExist if it has left the queue."""
     now = database_now()
-    rows = with_state(source, now).annotate(full_error=F("error"), failure_json=Cast("failure_detail", TextField()))
+    rows = with_state(source, now).annotate(full_error=F("error"), detail_start=select_json(F("failure_detail")))
     row = rows.get(pk=message_id)
     (message,) = build_messages(source, [row], now)
     if source == PERSPECTIVES:
-        body = StoredEvent.objects.defer("envelope_raw").filter(event_id=row.event_id).first()
-        message_type = body.event_type if body else ""
+        bodies, type_field = StoredEvent.objects.filter(event_id=row.event_id), "event_type"
     else:
-        row.refresh_from_db(fields=["event_data", "metadata", "envelope_bytes"])
-        body, message_type = row, row.message_type
+        bodies, type_field = rows.model.objects.filter(pk=message_id), "message_type"
+    columns = (type_field, "envelope_bytes", select_payload(F("event_data")), select_json(F("metadata")))
+    message_type, size, payload, metadata = bodies.values_list(*columns).first() or ("", None, None, "{}")
+    context = {"source": source, "message_type": message_type, "metadata": metadata}
     return MessageDetail(
         message=message,
         error=row.full_error,
-        failure_detail=row.failure_json,
+        failure_detail=mask_column(row.detail_start),
         message_type=message_type,
-        event_data=body.event_data if body else None,
-        metadata=body.metadata if body else "{}",
-        body_bytes=body.envelope_bytes if body else None,
+        payload=None if payload is None else mask_payload(payload, **context),
+        metadata=mask_column(metadata),
+        body_bytes=size,
         now=now,
     )
 

@@ -1,6 +1,7 @@
 """The page of one dead letter."""
 
 from datetime import datetime
+from itertools import islice
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
 from uuid import UUID
@@ -21,23 +22,24 @@ from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, Action, get_buttons
+from deadletters.letters.masked import MaskedLetter, mask_letter
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
 from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.models import DeadLetter
 from deadletters.parsing.error_lines import mask_error_line
-from deadletters.parsing.json_display import FormattedJSON, format_json, get_masked_headers
 from deadletters.recovery.queries.next_retry import get_next_retry
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
-from queues.core.redaction import mask_tokens
+from queues.core.masking import MaskedJSON
 
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""
 MAX_FILTERS = 50
+MAX_REVEAL_CHOICES = 100
 
 
 def _check_list(query: str) -> str:
@@ -134,24 +136,25 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
     }
 
 
-def get_reveal_choices(letter: DeadLetter, payload: FormattedJSON) -> list[tuple[str, str]]:
-    """Return the choices of `RevealForm.field`. A field whose name is a token is left out, to hide that name."""
-    choices = [
-        *((f"payload:{pointer}", display_name(pointer or "/")) for pointer in payload.masked_pointers),
-        *(
-            (f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer.removeprefix("/"))})
-            for pointer in get_masked_headers(letter.metadata)
-        ),
+def get_reveal_choices(contents: MaskedLetter) -> list[tuple[str, str]]:
+    """Return the choices of `RevealForm.field`."""
+    payload, headers = (
+        [pointer for pointer, _value in islice(document.iter_secrets(), MAX_REVEAL_CHOICES)]
+        for document in (contents.payload, MaskedJSON(contents.headers))
+    )
+    return [
+        *((f"payload:{pointer}", display_name(pointer or "/")) for pointer in payload),
+        *((f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer[1:])}) for pointer in headers),
         ("bytes", _("The first 4,096 bytes of the raw payload")),
     ]
-    return [(value, label) for value, label in choices if mask_tokens(value) == value]
 
 
 def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | None = None) -> dict[str, Any]:
     now = timezone.now()
     records = queries.get_records(letter)
     history = timeline.for_letter(letter, before)
-    payload = format_json(letter.envelope, "event_data")
+    contents = mask_letter(letter)
+    is_decoded = letter.origin is not None and contents.payload.is_decoded
     headline = mask_error_line(letter.error_text or "")
     builds = [*(occurrence.generation for occurrence in records.occurrences), *letter.retried_on_generations]
     context = {
@@ -161,8 +164,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "latest": next(iter(records.occurrences), None),
         "headline": headline,
         "is_one_line_error": "\n" not in (letter.error_text or "").strip(),
-        "failure_json": queries.get_failure_json(letter),
-        "payload": payload,
+        "contents": contents,
         "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
         "next_retry": get_next_retry(letter, now=now),
         "stream": streams.get_stream_context(letter),
@@ -176,10 +178,10 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "commands": cli_hints.for_letter(request, letter),
         "actions": ACTIONS,
         "is_recoverable": ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason,
-        "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason,
+        "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
         "recover_form": RecoverForm(letter),
         "triage_forms": _get_triage_forms(request, letter, now),
-        "reveal_form": RevealForm(choices=get_reveal_choices(letter, payload)),
+        "reveal_form": RevealForm(choices=get_reveal_choices(contents)),
         "download_form": DownloadForm(),
     }
     if (filters := _get_list_filter(request)) is not None:

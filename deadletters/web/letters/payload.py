@@ -49,7 +49,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         draft = editing.get_draft(dead_letter_id=letter.pk, user=request.user, max_bytes=MAX_EDITED_BYTES)
     except ValidationError as exc:
         context |= {"restriction": error_message(exc), "unsaved_text": request.POST.get("payload")}
-        if not restriction:
+        if exc.error_dict["payload"][0].code == "too_large":
             context["command"] = build_command("edit", letter.pk, show=True)
         status = HTTPStatus.CONFLICT if is_post else HTTPStatus.OK
         return render(request, "deadletters/letters/edit.html", context, status=status)

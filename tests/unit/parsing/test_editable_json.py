@@ -10,13 +10,13 @@ from hypothesis import strategies as st
 from deadletters.parsing.editable_json import (
     MAX_COMPARED_LINES,
     diff_lines,
-    dump_compact,
     dump_indented,
     mask_new_secrets,
     mask_secrets,
     parse,
     restore_secrets,
 )
+from queues.core.json_text import dump_json
 from queues.core.redaction import MASK
 
 JSON = st.recursive(
@@ -35,7 +35,7 @@ def open_draft(text):
 
 
 def save_draft(text, secrets):
-    return dump_compact(restore_secrets(parse(text), secrets))
+    return dump_json(restore_secrets(parse(text), secrets))
 
 
 @given(JSON)
@@ -112,6 +112,59 @@ def test_misused_mask_is_rejected(text, problem):
         save_draft(text, secrets)
     assert raised.value.error_dict["payload"][0].code == problem
     assert "hunter2!" not in str(raised.value)
+
+
+CARD = "4111" + "1" * 12
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f'{{"{CARD}":{{"pin":1}},"4012888888881881":{CARD},"a":1,"a":2}}',
+        '{"body":"{ \\"pin\\": 1 }","bytes":{"__type__":"base64","__value__":"AAAA"}}',
+        json.dumps([f"{MASK}1", *[MASK] * 10, f"{MASK}#1", {MASK: 1}], ensure_ascii=False, separators=(",", ":")),
+        '{"tokens":["abc"],"long":' + "9" * 5_000 + "}",
+    ],
+    ids=["keys and numbers", "encoded", "the sender's masks", "others"],
+)
+def test_every_kind_of_mask_round_trips(text):
+    masked, secrets = open_draft(text)
+
+    assert CARD not in masked
+    assert save_draft(masked, secrets) == text
+
+
+@pytest.mark.parametrize(
+    ("original", "edited"),
+    [
+        ('{"name":"password","value":"x"}', '{"name":"note","value":"@1"}'),
+        ('["Authorization","x"]', '["Authorization","@1",0]'),
+        ('{"__type__":"base64","__value__":"AAAA"}', '{"__type__":"bytes","__value__":"@1"}'),
+        ('{"pin":"x"}', '{"@1":1}'),
+        ('{"pin":"x"}', '{"a":"{\\"pin\\":\\"@1\\"}"}'),
+        ('{"pin":"x"}', '{"pin":[' + ",".join(['"@1"'] * 11) + "]}"),
+        (f'{{"{CARD}":1}}', f'{{"@1":1,"{CARD}":2}}'),
+        (f'[{{"{CARD}":1}},{{"4012888888881881":1}}]', '{"@1":1,"@2":2}'),
+    ],
+)
+def test_edit_that_could_expose_a_value_is_rejected(original, edited):
+    _, secrets = open_draft(original)
+
+    with pytest.raises(ValidationError):
+        save_draft(edited.replace("@", f"{MASK}#"), secrets)
+
+
+@pytest.mark.parametrize("key", ["note", "tokens", "auth", "session", "password"])
+def test_outcome_of_moving_a_mask_does_not_depend_on_its_value(key):
+    outcomes = set()
+    for value in ("7", '"word"', f'"{CARD}"', '{"a":1}'):
+        masked, secrets = open_draft(f'{{"pin":{value}}}')
+        try:
+            outcomes.add(bool(save_draft(masked.replace("pin", key), secrets)))
+        except ValidationError as error:
+            outcomes.add(str(error))
+
+    assert len(outcomes) == 1
 
 
 @pytest.mark.parametrize(

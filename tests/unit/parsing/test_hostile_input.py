@@ -3,7 +3,6 @@
 import pytest
 
 from deadletters.parsing.editable_json import MAX_DIFF_LINES, diff_lines
-from deadletters.parsing.masked_json import mask_json_prefix
 from deadletters.parsing.stack_traces import parse_error_text
 from deadletters.parsing.tracebacks import split_traceback
 from tests.support.error_texts import HEADER
@@ -26,12 +25,6 @@ def test_long_frame_with_many_source_lines():
     (exception,) = split_traceback(text)
 
     assert exception.parts[-1].frames == 1
-
-
-def test_unclosed_json_string_of_escaped_quotes():
-    text = '"' + '\\"' * (LENGTH // 2)
-
-    assert mask_json_prefix(text, len(text)) == text
 
 
 def test_diff_with_a_change_on_every_other_line():

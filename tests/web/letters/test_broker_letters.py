@@ -38,13 +38,13 @@ def receive_all(queue):
     receive(queue, url=URL, stop=threading.Event(), until_empty=True, declare=True)
 
 
-def test_page_shows_the_queue_error_and_body(page, letter):
+def test_page_shows_the_queue_and_error_but_not_the_body(page, letter):
     content = page.get(reverse("deadletters:letter_detail", args=[letter.pk])).content.decode()
 
     assert "Broker" in content
     assert letter.destination in content
     assert "cannot be received" in content
-    assert "half a &lt;message&gt;" in content
+    assert "half a" not in content
     assert "hunter2" not in content
 
 

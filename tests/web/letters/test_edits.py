@@ -145,7 +145,7 @@ def test_uneditable_letter_has_no_editor(lead, fields):
 
 
 def test_large_payload_is_referred_to_the_command_line(lead):
-    letter = create_letter(envelope_bytes=10**6)
+    letter = create_letter(payload=json.dumps("x" * 300_000))
 
     response = lead.get(get_url("payload_edit", letter))
 
@@ -153,14 +153,14 @@ def test_large_payload_is_referred_to_the_command_line(lead):
     assert not select(response, "textarea")
 
 
-def test_payload_that_is_not_json_is_shown_as_masked_text(lead):
+def test_payload_that_is_not_json_is_not_shown(lead):
     letter = create_letter(source_table="broker")
     DeadLetter.objects.update(envelope_raw=b"\xff<script>password=hunter2!", envelope_bytes=26)
 
     response = lead.get(get_url("payload_edit", letter))
 
     assert select(response, "[data-not-json]")
-    assert f"<script>password={MASK}" in get_form_data(response)["payload"][0]
+    assert "password" not in get_text(response, "textarea[name=payload]")
 
 
 def test_recovered_edit_shows_both_message_ids(page, edited):

@@ -109,8 +109,8 @@ def test_numbers_keep_all_their_digits(page):
     assert json.loads(get_payload_text(response), parse_int=str, parse_float=str) == numbers
 
 
-def test_very_long_number_is_truncated(page):
-    assert "5,000" in get_payload_text(open_letter(page, create_letter(payload="9" * 5_000)))
+def test_very_long_number_is_hidden(page):
+    assert select(open_letter(page, create_letter(payload="9" * 5_000)), "#payload [data-hidden]")
 
 
 def test_secrets_are_masked_at_any_depth(page):
@@ -136,9 +136,8 @@ def test_secrets_are_masked_at_any_depth(page):
     assert "visible-header" in get_text(response, "#headers")
 
 
-@pytest.mark.parametrize("depth", [61, 5_000])
-def test_deeply_nested_payload_is_shown_unformatted(page, depth):
-    assert "[[[[[" in get_payload_text(open_letter(page, create_letter(payload="[" * depth + "]" * depth)))
+def test_deeply_nested_payload_is_partly_hidden(page):
+    assert select(open_letter(page, create_letter(payload="[" * 5_000 + "]" * 5_000)), "#payload [data-hidden]")
 
 
 def test_large_payload_is_truncated_and_masked(page):
@@ -146,7 +145,7 @@ def test_large_payload_is_truncated_and_masked(page):
 
     response = open_letter(page, create_letter(payload=json.dumps(payload)))
 
-    assert select(response, "#payload [data-truncated]")
+    assert "300,000" in get_payload_text(response)
     assert "hidden-" not in response.text
     assert len(response.text) < 200_000
 
@@ -165,7 +164,7 @@ def test_failure_detail_too_deep_for_python_is_shown(page):
         cursor.execute("UPDATE wh_dead_letters SET failure_detail = %s::jsonb", [detail])
         cursor.execute("UPDATE deadletters_occurrences SET failure_detail = %s::jsonb", [detail])
 
-    assert "[[[[[" in get_text(open_letter(page, letter), "#error")
+    assert "[ [ [ [" in get_text(open_letter(page, letter), "#error")
 
 
 def test_envelope_without_event_data_is_shown_whole(page):
@@ -279,4 +278,3 @@ def test_query_count_does_not_grow_with_related_rows(page):
         counts.append(len(queries))
 
     assert counts[0] == counts[1]
-    assert not any('"envelope_raw"' in query["sql"] for query in queries)

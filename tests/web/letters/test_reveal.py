@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from django.core.exceptions import ValidationError
 from django.db import transaction
 
 from deadletters.letters import services
@@ -93,7 +92,7 @@ def test_letter_page_stays_masked_after_a_reveal(lead, letter):
         ("payload:/nowhere", "does not exist"),
         ("payload:/a~1b~0c/7/password", "does not exist"),
         ("payload:/a~1b~0c/-1", "does not exist"),
-        ("payload:card", "is not a JSON Pointer"),
+        ("payload:card", "does not exist"),
         ("header:/x-trace", "is not masked"),
         ("source_row", "cannot be revealed"),
         ("", "required"),
@@ -172,15 +171,3 @@ def test_unparsable_payload_is_referred_to_the_download(lead, raw):
     response = lead.post(get_url("letter_reveal", letter), {"field": "payload:/card", "reason": "x"})
     assert response.status_code == 422
     assert "download it" in response.content.decode()
-
-
-def test_oversized_payload_is_rejected(letter, monkeypatch):
-    monkeypatch.setattr("deadletters.letters.services.reveal.MAX_PAYLOAD_BYTES", 10)
-
-    with pytest.raises(ValidationError, match="too large"):
-        services.reveal_value(
-            dead_letter_id=letter.pk,
-            user=create_user("lea", "Leads"),
-            field="payload:/card/pin",
-            reason="chargeback",
-        )

@@ -173,7 +173,7 @@ def test_payload_scan_limit_applies_after_other_filters(page, monkeypatch):
 
 
 def test_payload_search_reports_that_it_skips_large_payloads(page):
-    deep = create_letter(payload="[" * 3000 + "77777" + "]" * 3000)
+    deep = create_letter(payload="[" * 100 + "77777" + "]" * 100)
     incompressible = "".join(Random(1).choices(string.ascii_letters + string.digits, k=200_000))
     create_letter(payload=f'{{"n": 77777, "noise": "{incompressible}"}}')
 

@@ -76,7 +76,7 @@ def test_both_formats_have_the_same_columns(page):
     create_letter(subjects=[("order", "42"), ("customer", "7")], destination="bank", owner="vera")
 
     (as_json,), (as_row,) = export_json_lines(page)[1], export_csv(page)[0]
-    assert [name for name in as_json if name != "payload"] == list(as_row)
+    assert [name for name in as_json if name not in ("payload", "payload_hidden", "payload_is_decoded")] == list(as_row)
     assert as_json["subjects"] == ["order:42", "customer:7"]
     assert as_row["subjects"] == "order:42\ncustomer:7"
     assert (as_row["owner"], as_row["status"], as_row["disposition"]) == ("vera", "open", "none")
@@ -298,22 +298,15 @@ def test_csv_export_uses_constant_queries_without_large_columns(operator):
         assert not [sql for sql in many if f".{column}" in sql], column
 
 
-def test_large_payload_is_omitted_from_lists_and_truncated_in_a_single_export(page):
-    letter = create_letter(payload=json.dumps({"text": "x" * export_letters.MAX_PAYLOAD}))
-    DeadLetter.objects.filter(pk=letter.pk).update(envelope_bytes=export_letters.MAX_PAYLOAD + 11)
+@pytest.mark.parametrize("size", [None, 2_000_020])
+def test_large_payload_is_omitted_from_lists_and_partly_hidden_in_a_single_export(page, size):
+    letter = create_letter(payload=json.dumps({"text": "x" * 2_000_000, "a": 1}))
+    DeadLetter.objects.filter(pk=letter.pk).update(envelope_bytes=size)
 
     (listed,), exported = export_json_lines(page)[1], export_letter(page, letter)
     assert (listed["payload"], "payload_omitted" in listed) == (None, True)
-    assert exported["payload"]["$deadletters"].startswith("truncated: 2,09")
+    assert (exported["payload"]["a"], bool(exported["payload_hidden"])) == (1, True)
     assert len(json.dumps(exported)) < 20_000
-
-
-def test_large_payload_without_a_recorded_size_is_truncated(page):
-    create_letter(payload=json.dumps({"text": "x" * 500_000}))
-
-    (letter,) = export_json_lines(page)[1]
-    assert letter["payload"]["$deadletters"].startswith("truncated: 65,537")
-    assert letter["payload"]["preview"].startswith('{"text": "xxx')
 
 
 def test_secrets_in_a_truncated_payload_are_masked(page):
@@ -331,8 +324,8 @@ def test_deep_payload_is_truncated_without_affecting_other_letters(page):
 
     newest, oldest = export_json_lines(page)[1]
     assert newest["payload"] == {"order_id": "42"}
-    assert oldest["payload"]["$deadletters"] == "truncated: 20,000 characters, 10,000 levels"
-    assert export_letter(page, deep)["payload"]["$deadletters"].endswith("10,001 levels")
+    assert oldest["payload_hidden"]
+    assert export_letter(page, deep)["payload"] == oldest["payload"]
     assert export_letter(page, flat)["payload"] == {"order_id": "42"}
 
 

@@ -10,7 +10,9 @@ from hypothesis import strategies as st
 from deadletters.common.text import truncate
 from queues.conf import QueueSettings
 from queues.core.exceptions import InvalidSetting
-from queues.core.redaction import MASK, MAX_DEPTH, is_secret, mask, mask_and_truncate, mask_subject, mask_text
+from queues.core.json_text import MAX_DEPTH
+from queues.core.masking import mask
+from queues.core.redaction import MASK, is_secret, mask_and_truncate, mask_subject, mask_text
 
 SECRET = "hunter2-s3cr3t"
 

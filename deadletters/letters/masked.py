@@ -1,0 +1,129 @@
+"""The masked view of a letter, from which pages, the API, exports and the search index take its contents.
+
+Only recovery, editing and the audited reveal read the original. Building a view never raises: a part that cannot be
+processed is hidden, and `MaskedJSON.hidden_reason` says why.
+"""
+
+import codecs
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any
+
+from django.db.models import BinaryField, Case, Expression, F, Func, JSONField, QuerySet, TextField, Value, When
+from django.db.models.fields.json import KT, KeyTransform
+from django.db.models.functions import Coalesce, Left, Substr
+
+from deadletters.models import DeadLetter
+from deadletters.parsing.decoders import decode_body
+from queues.core.exceptions import PayloadUnreadable
+from queues.core.masking import MaskedJSON, mask_json
+from queues.core.redaction import mask_and_truncate
+
+MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
+"""How much of a payload is read. The rest is hidden."""
+MAX_JSON_LENGTH = 1024 * 1024
+"""How many characters of the metadata and of the failure detail are read."""
+MAX_FIELD_LENGTH = 256 * 1024
+
+LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
+"""The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
+
+
+@dataclass(frozen=True)
+class MaskedLetter:
+    """The masked contents of a letter. Each part is masked when it is first used."""
+
+    _letter: Any
+
+    @cached_property
+    def payload(self) -> MaskedJSON:
+        letter = self._letter
+        return mask_payload(
+            letter.payload_start,
+            source=letter.source_table,
+            message_type=letter.message_type,
+            metadata=letter.metadata_start,
+            worker_view=letter.worker_view,
+        )
+
+    @cached_property
+    def metadata(self) -> MaskedJSON:
+        return mask_column(self._letter.metadata_start)
+
+    @cached_property
+    def detail(self) -> MaskedJSON:
+        """The structured failure. Its member "detail" is what the handler reported."""
+        return mask_column(self._letter.detail_start)
+
+    @cached_property
+    def error(self) -> str | None:
+        return mask_field(self._letter.error_text)
+
+    @property
+    def headers(self) -> dict[str, Any]:
+        headers = self.metadata.get("headers")
+        return headers.value if headers and isinstance(headers.value, dict) else {}
+
+
+def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_BYTES) -> QuerySet[DeadLetter]:
+    """Load what `mask_letter` needs instead of the columns of unlimited size. A row can still take several MB.
+
+    `source_table` and `message_type` must not be deferred. A caller that lowers `max_length` must skip the letters
+    whose `payload_start` or `worker_view` is longer than that.
+    """
+    json_length = min(max_length, MAX_JSON_LENGTH) + 1
+    worker_view = Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
+    return letters.defer("envelope", "envelope_raw", "metadata", "failure_detail", "source_row").annotate(
+        payload_start=select_payload(LETTER_PAYLOAD, max_length + 1),
+        worker_view=worker_view,
+        metadata_start=select_json(F("metadata"), json_length),
+        detail_start=select_json(F("failure_detail"), json_length),
+    )
+
+
+def mask_letter(letter: DeadLetter) -> MaskedLetter:
+    """Return the masked view of a letter that was loaded through `with_contents`."""
+    return MaskedLetter(letter)
+
+
+def select_json(column: Expression | F, length: int = MAX_JSON_LENGTH + 1) -> Func:
+    """Select the first `length` characters of a jsonb value."""
+    return Func(column, Value(length), function="deadletters_json_start", output_field=TextField())
+
+
+def select_payload(column: Expression | F, length: int = MAX_PAYLOAD_BYTES + 1) -> Substr:
+    """Select the first `length` bytes of a payload, from the row's `envelope_raw` or else from a jsonb value.
+
+    Beside exact bytes, the jsonb value may be a placeholder that quotes them, so it is never read.
+    """
+    encoded = Func(select_json(column, length), Value("UTF8"), function="convert_to", output_field=BinaryField())
+    return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
+
+
+def mask_column(text: str | None) -> MaskedJSON:
+    """Mask the result of `select_json`."""
+    return MaskedJSON(None) if text is None else mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH)
+
+
+def mask_payload(
+    data: bytes, *, source: str, message_type: str, metadata: str, worker_view: str | None = None
+) -> MaskedJSON:
+    """Mask the result of `select_payload`. The other arguments are for `decode_body`, in case it is not JSON."""
+    data, is_complete = bytes(data), len(data) <= MAX_PAYLOAD_BYTES
+    with suppress(UnicodeDecodeError):
+        text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
+        if not (document := mask_json(text, is_complete=is_complete)).is_hidden:
+            return document
+    if worker_view and not is_complete:
+        data = b""
+    try:
+        text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
+    except PayloadUnreadable as error:
+        return MaskedJSON(None, error.reason)
+    return replace(mask_json(text), is_decoded=True)
+
+
+def mask_field(text: str | None) -> str | None:
+    """Mask a text column, such as an error or a build, and then truncate it."""
+    return text and mask_and_truncate(text, MAX_FIELD_LENGTH)

@@ -1,0 +1,262 @@
+"""Mask the secrets in a JSON value. Display, exports, search, reveal and editing all use this one walker.
+
+`redaction` decides which names and texts are secret. This module applies those rules to every key and value, at any
+size and depth. A value is either examined completely or hidden, because a part of a secret may not be recognised. The
+limits are counts rather than seconds, so every process gets the same result.
+"""
+
+import re
+import sys
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import cached_property
+from typing import Any, Self
+
+from deadletters.common.text import make_storable
+from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json, join_pointer
+from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_text
+
+WALKER_VERSION = 1
+"""Increase this when a change to this module changes its results, so that stored views are rebuilt."""
+
+MAX_VALUES = 50_000
+MAX_CHARACTERS = 1_000_000
+"""The characters that are examined in all the keys and values of a document, and in any one of them."""
+
+_MAX_DIGITS = 4_000
+"""A longer number is hidden, because clients such as `json.loads` would reject the whole response."""
+_MAX_ESCAPE_LEVELS = 10
+_DOCUMENT_COST = 4
+"""Each attempt to read JSON inside a string counts as this many further values."""
+_JSON_START = re.compile(r"""\{\s*+" | \[\s*+["{\[] | (?<!\\)"(?=[\[{ ]{0,9}+\\)""", re.VERBOSE)
+_SCIENTIFIC_INTEGER = re.compile(r"\d\.\d{11,18}[eE]\+?1\d")
+
+_BYTES_KEYS = frozenset({"$base64", "$text", "body_base64", "data_base64"})
+"""The keys under which `typed_json`, JSON Lines and CloudEvents store bytes or escaped text."""
+_REPR_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
+"""Celery's truncated previews of a task's arguments, and the values that say nothing about them."""
+_UNREAD_SIBLINGS = [("name", "password"), ("__type__", "base64"), ("properties", {"body_encoding": "base64"})]
+"""The worst that the unread members of an object could say about the others."""
+_REASONS = {
+    Gap.TOO_DEEP: "Values that are nested too deeply to be masked are hidden.",
+    Gap.TOO_LARGE: "Values beyond the size that can be masked are hidden.",
+    Gap.INVALID: "The text is not valid JSON.",
+    None: "",
+}
+
+
+class Masked(str):
+    """The text that is shown instead of a key or value. It contains `MASK`.
+
+    Attributes:
+        original: What it replaces, or a `Gap`. Only the audited reveal and the editor may use it.
+        is_by_position: The value is masked because of its key or its neighbours, and might be shown elsewhere.
+    """
+
+    __slots__ = ("is_by_position", "original")
+    original: Any
+    is_by_position: bool
+
+    def __new__(cls, text: str, original: Any = None, *, is_by_position: bool = False) -> Self:
+        masked = super().__new__(cls, text)
+        masked.original, masked.is_by_position = original, is_by_position
+        return masked
+
+
+@dataclass(frozen=True)
+class MaskedJSON:
+    """A masked document.
+
+    Attributes:
+        value: The result of `mask`, or None if nothing can be shown.
+        hidden_reason: A sentence that says why all or part of the document was not examined and is hidden, or "".
+        is_decoded: The document is a decoder's view of bytes that are not JSON.
+    """
+
+    value: Any
+    hidden_reason: str = ""
+    is_decoded: bool = False
+
+    @cached_property
+    def text(self) -> str:
+        """The value as compact JSON."""
+        return dump_json(self.value)
+
+    @property
+    def is_hidden(self) -> bool:
+        return self.value is None and bool(self.hidden_reason)
+
+    def get(self, key: str) -> "MaskedJSON | None":
+        """Return a member of an object, or None if there is no such member."""
+        return MaskedJSON(self.value[key]) if isinstance(self.value, dict) and key in self.value else None
+
+    def iter_secrets(self, max_pointer: int = 500) -> Iterator[tuple[str, Masked]]:
+        """Yield each masked value whose original was read, with its JSON Pointer, unless that is too long.
+
+        The pointers consist of masked keys, so they can be shown.
+        """
+
+        def visit(value: Any, pointer: str) -> Iterator[tuple[str, Masked]]:
+            if isinstance(value, Masked) and not isinstance(value.original, Gap):
+                yield pointer, value
+            elif isinstance(value, dict | list):
+                for key, child in value.items() if isinstance(value, dict) else enumerate(value):
+                    if len(child_pointer := join_pointer(pointer, str(key))) <= max_pointer:
+                        yield from visit(child, child_pointer)
+
+        return visit(self.value, "")
+
+
+def mask_json(text: str, *, is_complete: bool = True) -> MaskedJSON:
+    """Mask a JSON text of any size and depth. Any other text is hidden.
+
+    Args:
+        text: The text to mask.
+        is_complete: False if `text` is only the beginning of the document.
+    """
+    reader = JSONReader(text, max_values=MAX_VALUES, is_complete=is_complete)
+    value = reader.read()
+    if reader.gap is Gap.INVALID or (not reader.gap and text[reader.index :].strip(" \t\r\n")):
+        return MaskedJSON(None, _REASONS[Gap.INVALID])
+    if isinstance(value, Gap):
+        return MaskedJSON(None, _REASONS[value])
+    walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES)
+    return MaskedJSON(walker.visit(value), _REASONS[reader.gap or walker.hidden_reason])
+
+
+def mask(value: Any) -> Any:
+    """Return a copy of a parsed value in which each secret is a `Masked` text. The caller limits the value's size.
+
+    Objects become dicts with the same number and order of members. A key that would repeat an earlier one gets a
+    suffix such as " (2)". NUL and lone surrogates are escaped.
+    """
+    return _Walker(characters=sys.maxsize, values=sys.maxsize).visit(value)
+
+
+@dataclass(kw_only=True)
+class _Walker:
+    """Masks one document.
+
+    Attributes:
+        characters: How many more characters may be examined.
+        values: How many more values may be read from JSON inside strings.
+        masks: How many keys and values have been masked.
+    """
+
+    characters: int
+    values: int
+    masks: int = 0
+    escape_level: int = 0
+    hidden_reason: Gap | None = None
+
+    def visit(self, value: Any, depth: int = 0, *, is_secret: bool = False) -> Any:
+        if is_secret:
+            self.masks += 1
+            return Masked(MASK, value, is_by_position=True)
+        if isinstance(value, Gap):
+            # Broken JSON is found only inside strings. The sender's text ends there, so it is not a limit of ours.
+            return "…" if value is Gap.INVALID else self.hide(value, value)
+        if value is None or isinstance(value, bool):
+            return value
+        if not isinstance(value, Mapping | list | tuple):
+            return self.visit_scalar(value, depth)
+        if depth >= MAX_DEPTH:
+            return self.hide(value, Gap.TOO_DEEP)
+        if isinstance(value, Mapping | JSONObject):
+            return self.visit_object(list(value.items()) if isinstance(value, Mapping) else value, depth + 1)
+        items = [_unwrap(item) for item in value if item is not Gap.TOO_LARGE and item is not Gap.INVALID]
+        return [
+            self.visit(item, depth + 1, is_secret=index < len(items) and is_secret_item(items, index))
+            for index, item in enumerate(value)
+        ]
+
+    def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int) -> dict[Any, Any]:
+        keys = [self.visit(key, depth) for key, _ in pairs]
+        # The rules do not get a key that is too long to examine. Its value is masked instead.
+        unread = {pair[0] for key, pair in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
+        items = [(key, _unwrap(value)) for key, value in pairs if key not in unread]
+        if unread or (pairs and pairs[-1][1] is Gap.TOO_LARGE):
+            items += _UNREAD_SIBLINGS
+        secret_keys = find_secret_keys(items) | _find_opaque_keys(items) | unread
+
+        result: dict[Any, Any] = {}
+        repeats: Counter[Any] = Counter()
+        for key, (original_key, value) in zip(keys, pairs, strict=True):
+            distinct = key
+            while distinct in result:
+                repeats[key] += 1
+                distinct = f"{key} ({repeats[key] + 1})"
+            if isinstance(key, Masked):
+                distinct = Masked(distinct, original_key)
+            result[distinct] = self.visit(value, depth, is_secret=original_key in secret_keys)
+        return result
+
+    def visit_scalar(self, value: Any, depth: int) -> Any:
+        text = value.text if isinstance(value, RawJSON) else str(value)
+        if len(text) > min(self.characters, MAX_CHARACTERS if isinstance(value, str) else _MAX_DIGITS):
+            return self.hide(value, Gap.TOO_LARGE)
+        self.characters -= len(text)
+        if isinstance(value, str):
+            masked = self.mask_string(text, depth)
+        else:
+            if _SCIENTIFIC_INTEGER.fullmatch(text):  # A card number that has passed through a double.
+                text = f"{Decimal(text):f}"
+            masked = mask_text(text)
+        if masked == text:
+            return make_storable(text) if isinstance(value, str) else value
+        self.masks += 1
+        return Masked(make_storable(masked), value)
+
+    def mask_string(self, text: str, depth: int) -> str:
+        """Mask the JSON documents in a text by their structure, and then the text as a whole."""
+        parts, copied, index = [], 0, 0
+        while start := _JSON_START.search(text, index):
+            if self.escape_level == _MAX_ESCAPE_LEVELS:
+                return self.hide(text, Gap.TOO_DEEP)
+            reader = JSONReader(text, start.start(), max_values=self.values)
+            value, masks = reader.read(), self.masks
+            self.values -= reader.values + _DOCUMENT_COST
+            self.escape_level += 1
+            masked = self.visit(value, depth)
+            self.escape_level -= 1
+            index = max(reader.index, start.start() + 1)
+            if self.masks > masks:
+                parts += [text[copied : start.start()], dump_json(masked)]
+                # After a syntax error, nothing shows where the secret ends.
+                copied = index = len(text) if reader.gap else index
+            if start.start() == 0 and reader.index == len(text) and not reader.gap:
+                return "".join(parts) or text
+        return mask_text("".join(parts) + text[copied:])
+
+    def hide(self, value: Any, reason: Gap) -> Masked:
+        self.masks += 1
+        self.hidden_reason = self.hidden_reason or reason
+        return Masked(_describe(reason), value)
+
+
+def _describe(reason: Gap) -> str:
+    return f"{MASK} (hidden: {reason})"
+
+
+def _unwrap(value: Any) -> Any:
+    """Return the text of a name that kombu or `typed_json` has wrapped because it was bytes, or else `value`."""
+    if isinstance(value, dict | JSONObject) and len(value) <= 2:
+        match dict(value):
+            case {"$bytes": str(text)} | {"__type__": "bytes", "__value__": str(text)}:
+                return text
+    return value
+
+
+def _find_opaque_keys(items: Sequence[tuple[Any, Any]]) -> set[Any]:
+    """Return the keys whose values hold other data in a form in which the rules cannot find secrets."""
+    keys = set()
+    for key, value in items:
+        if key in _BYTES_KEYS or (key in _REPR_HEADERS and value != _REPR_HEADERS[key]):
+            keys.add(key)
+        elif key == "__type__" and value == "base64":  # Bytes in kombu's JSON.
+            keys.add("__value__")
+        elif key == "properties" and isinstance(value, dict | JSONObject) and "body_encoding" in dict(value):
+            keys.add("body")  # A whole kombu message, as Redis and SQS hold it.
+    return keys
