@@ -18,6 +18,7 @@ from queues.core.redaction import MASK
 MAX_SECTION_TIMEOUT_SECONDS = 60
 MAX_PAGE_TIMEOUT_SECONDS = 600
 MAX_PATHS = 100
+MAX_PROXIES = 10
 MAX_RETENTION_DAYS = 36_500
 MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
@@ -68,7 +69,12 @@ class Conf:
     base_url: str = ""
     """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
 
+    proxy_count: int = 0
+    """The number of trusted proxies that append to X-Forwarded-For. With 0, that header is ignored."""
+
     def __post_init__(self) -> None:
+        if type(self.proxy_count) is not int or not 0 <= self.proxy_count <= MAX_PROXIES:
+            raise InvalidSetting("PROXY_COUNT", self.proxy_count, f"an integer from 0 to {MAX_PROXIES}")
         _check_alert_channels(self.alert_channels, self.base_url)
         _check_retention(self.retention_days, self.retention_storage)
         if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:

@@ -1,5 +1,6 @@
 """Base model admins: read-only, editable through the triage services, and editable with auditing."""
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import wraps
@@ -7,7 +8,9 @@ from typing import Any
 
 from django.contrib import messages
 from django.contrib.admin import AdminSite
+from django.contrib.admin.models import ADDITION, CHANGE, DELETION, LogEntry
 from django.contrib.auth import get_permission_codename
+from django.contrib.contenttypes.models import ContentType
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import transaction
 from django.db.models import Model, QuerySet
@@ -39,7 +42,7 @@ def _guard(view: Callable[..., Any]) -> Callable[..., Any]:
         try:
             if request.method == "POST":
                 check_body(request, FORM_TYPES)
-            with transaction.atomic() if request.method == "POST" else nullcontext():
+            with log.attribute_to(request), transaction.atomic() if request.method == "POST" else nullcontext():
                 return protected_view(request, *args, **kwargs)
         except UnreadableBody as error:
             return HttpResponse(str(error), status=error.status, content_type="text/plain; charset=utf-8")
@@ -74,8 +77,11 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
         return ()
 
     def is_allowed(self, request: HttpRequest, needed: Sequence[str], obj: Any) -> bool:
-        """Return True if the user has the permissions for a row's sources or, without a row, for any source."""
-        allowed = get_allowed_sources(request.user, *needed)
+        """Return True if the user has the permissions for a row's sources or, without a row, for any source.
+
+        Every change also needs the view permission, because its form shows the data.
+        """
+        allowed = get_allowed_sources(request.user, permissions.VIEW, *needed)
         if allowed.is_all or not allowed or not self.has_sources:
             return allowed.is_all
         return obj is None or allowed.covers(self.get_sources(obj))
@@ -88,6 +94,26 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
             if refusal := next(filter(None, refusals), ""):
                 self.message_user(request, refusal, messages.WARNING)
         return super().render_change_form(request, context, *args, **kwargs)
+
+    def log_addition(self, request: HttpRequest, obj: Any, message: Any) -> Any:
+        return self._log_history(request, obj, ADDITION, message)
+
+    def log_change(self, request: HttpRequest, obj: Any, message: Any) -> Any:
+        return self._log_history(request, obj, CHANGE, message)
+
+    def log_deletions(self, request: HttpRequest, queryset: Any) -> Any:
+        return [self._log_history(request, obj, DELETION, []) for obj in queryset]
+
+    def _log_history(self, request: HttpRequest, obj: Model, flag: int, message: Any) -> LogEntry:
+        """Name the row by its key. Django would copy its name, which can mention a subject."""
+        return LogEntry.objects.create(
+            user_id=request.user.pk,
+            content_type=ContentType.objects.get_for_model(obj, for_concrete_model=False),
+            object_id=str(obj.pk),
+            object_repr=f"{self.opts.verbose_name} {obj.pk}",
+            action_flag=flag,
+            change_message=json.dumps(message) if isinstance(message, list) else message,
+        )
 
     def get_view_on_site_url(self, obj: Any = None) -> str | None:
         """Link straight to the dashboard. Django's default redirect would load the whole row, payload included."""
@@ -120,7 +146,7 @@ class TriageAdmin(ReadOnlyAdmin):
         raise NotImplementedError
 
     def get_permissions(self, action: str) -> Sequence[str]:
-        return (permissions.VIEW, permissions.TRIAGE)
+        return (permissions.TRIAGE,)
 
     def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return self.is_allowed(request, self.get_permissions("change"), obj)
@@ -178,7 +204,7 @@ class AuditedAdmin(ReadOnlyAdmin):
 
     form = OptimisticLockForm
     audit_name = ""
-    required_permissions: Sequence[str] = (permissions.VIEW,)
+    required_permissions: Sequence[str] = ()
     automatic_fields: Sequence[str] = ()
     immutable_fields: Sequence[str] = ()
 

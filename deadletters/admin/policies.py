@@ -116,7 +116,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
     """Previews the effect of a change on existing letters, applies it on save and audits the counts."""
 
     audit_name = "policy"
-    required_permissions = (permissions.VIEW, permissions.RECOVER)  # A change can make existing letters due.
+    required_permissions = (permissions.RECOVER,)  # A change can make existing letters due.
     has_sources = True
     form = PolicyForm
     ordering = ("-message_type", "-source", "cause", "id")
@@ -186,7 +186,7 @@ class PauseForm(OptimisticLockForm):
 class SourcePauseAdmin(AuditedAdmin):
     """Saves through the pause services, which write their own audit entries."""
 
-    required_permissions = (permissions.VIEW, permissions.TRIAGE)
+    required_permissions = (permissions.TRIAGE,)
     has_sources = True
     form = PauseForm
     immutable_fields = ("source", "kind", "value")

@@ -6,12 +6,14 @@ from typing import Any
 from django import forms
 from django.contrib import admin
 from django.contrib.auth.models import Group
-from django.db.models import BLANK_CHOICE_DASH, Model
-from django.http import HttpRequest
+from django.core.exceptions import PermissionDenied
+from django.db.models import BLANK_CHOICE_DASH
+from django.http import HttpRequest, HttpResponse
 
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm
 from deadletters.connectors.registry import load_all_connectors
+from deadletters.core.permissions import AUDIT_ACCOUNTS
 from deadletters.core.rights import describe_sources
 from deadletters.models import SourceCount, SourceLimit
 from queues.core.sources import BROKER, SOURCES
@@ -59,8 +61,11 @@ class SourceLimitAdmin(AuditedAdmin):
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return ["auth_group", "auth_group_id"] if obj else []
 
-    def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
-        return super().has_view_permission(request, obj) or self.has_change_permission(request, obj)
+    def history_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        """Who changed a limit belongs to the audit of accounts."""
+        if not request.user.has_perm(AUDIT_ACCOUNTS):
+            raise PermissionDenied
+        return super().history_view(request, *args, **kwargs)
 
     def get_permissions(self, action: str) -> list[str]:
         return ["auth.change_group"]

@@ -23,7 +23,7 @@ from rest_framework.views import APIView
 from deadletters.api import idempotency
 from deadletters.api.responses import get_errors, invalid_response, json_response, respond_to_exception
 from deadletters.api.tokens import BearerAuthentication
-from deadletters.audit.log import record_denied
+from deadletters.audit.log import attribute_to, record_denied
 from deadletters.conf import conf
 from deadletters.core.permissions import VIEW
 from deadletters.core.requests import check_body
@@ -43,7 +43,8 @@ class Operation:
 
     Attributes:
         id: The operation's name in the schema.
-        permissions: The user needs all of them.
+        permissions: The user needs all of them, and the view permission.
+        needs_view: False if the response repeats only what the client sent, with the letter's ID and an outcome.
         filters: Parses the query string into the method's `filters` argument. Without it, no parameter is allowed.
         body: Validates the request's body into the method's `data` argument.
         is_body_raw: The method reads the body itself, and `body` only documents it.
@@ -52,16 +53,21 @@ class Operation:
 
     id: str
     response: type[Serializer]
-    permissions: Sequence[str] = (VIEW,)
+    permissions: Sequence[str] = ()
+    needs_view: bool = True
     filters: type[ListFilter] | None = None
     body: type[Serializer] | None = None
     is_body_raw: bool = False
     status: HTTPStatus = HTTPStatus.OK
 
+    def get_permissions(self) -> list[str]:
+        """Return all the permissions that the operation needs."""
+        return list(dict.fromkeys([VIEW, *self.permissions] if self.needs_view else self.permissions))
+
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
         def wrapper(view: "Endpoint", request: Request, **kwargs: Any) -> HttpResponse:
-            for permission in self.permissions:
+            for permission in self.get_permissions():
                 if not request.user.has_perm(permission):
                     raise PermissionDenied(permission)
             if self.filters:
@@ -114,7 +120,7 @@ class Endpoint(APIView):
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         self.http_request = request  # REST framework replaces `self.request` with its own class.
-        with timezone.override(UTC):
+        with timezone.override(UTC), attribute_to(request):
             response: HttpResponse = super().dispatch(request, *args, **kwargs)
         add_never_cache_headers(response)
         return response

@@ -39,7 +39,7 @@ class OperationSchema(AutoSchema):
     def get_description(self) -> str:
         if self.is_for_workers:
             return f"{super().get_description()}\n\nNeeds the token of a source."
-        return f"{super().get_description()}\n\nPermissions: {', '.join(self.operation.permissions)}."
+        return f"{super().get_description()}\n\nPermissions: {', '.join(self.operation.get_permissions())}."
 
     def get_auth(self) -> list[dict[str, list[str]]]:
         return [{"source_token" if self.is_for_workers else "token": []}]

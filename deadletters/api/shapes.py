@@ -45,6 +45,26 @@ class Note(Serializer):
     text = CharField()
 
 
+class AuditEntry(Serializer):
+    id = IntegerField()
+    at = DateTimeField()
+    actor = CharField(allow_blank=True)
+    actor_id = CharField(allow_blank=True)
+    action = CharField()
+    description = CharField()
+    letter = UUIDField(allow_null=True)
+    group = UUIDField(allow_null=True)
+    run = UUIDField(allow_null=True)
+    message = UUIDField(allow_null=True)
+    before = JSONField(allow_null=True)
+    after = JSONField(allow_null=True)
+    reason = CharField(allow_blank=True)
+    erased_at = DateTimeField(allow_null=True, help_text="When a subject's ID was last erased from this entry.")
+    ip_address = CharField(allow_null=True)
+    token_id = CharField(allow_null=True)
+    token_name = CharField(allow_null=True)
+
+
 class BaseLetter(Serializer):
     dead_letter_id = UUIDField()
     version = IntegerField()

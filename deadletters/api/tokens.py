@@ -16,10 +16,13 @@ from rest_framework.exceptions import AuthenticationFailed
 from rest_framework.request import Request
 
 from deadletters.audit import log
+from deadletters.common.text import escape_controls
 from deadletters.core.exceptions import field_error
+from deadletters.models import TokenName
 from deadletters.reports.export_formats import format_time
 
 MAX_DAYS = 730
+MAX_NAME_LENGTH = 100
 
 
 class BearerAuthentication(TokenAuthentication):
@@ -35,16 +38,20 @@ class BearerAuthentication(TokenAuthentication):
 
 
 @transaction.atomic
-def create_token(*, user: Any, owner: Any, days: int, reason: str = "") -> dict[str, Any]:
+def create_token(*, user: Any, owner: Any, days: int, name: str = "", reason: str = "") -> dict[str, Any]:
     """Create a token for `owner`. Return its description and, under "token", the only copy of the secret.
 
     Raises:
-        ValidationError: `days` is out of range.
+        ValidationError: `days` is out of range, or `name` is too long.
     """
     actor = log.authorize(user, "knox.add_authtoken")
     if not 1 <= days <= MAX_DAYS:
         raise field_error("days", _("must be a whole number from 1 to %(limit)s") % {"limit": MAX_DAYS})
+    if len(name := escape_controls(name.strip())) > MAX_NAME_LENGTH:
+        raise field_error("name", _("must have at most %(limit)s characters") % {"limit": MAX_NAME_LENGTH})
     token, secret = get_token_model().objects.create(user=owner, expiry=timedelta(days=days))
+    if name:
+        TokenName.objects.create(token_id=token.token_key, name=name)
     log.record(actor=actor, action="token_create", after=_describe(token), reason=reason)
     return {**_describe(token), "token": secret}
 
@@ -55,6 +62,7 @@ def revoke_token(*, user: Any, token_id: str, reason: str = "") -> dict[str, Any
     actor = log.authorize(user, "knox.delete_authtoken")
     token = get_token_model().objects.select_for_update().get(token_key=token_id)
     description = _describe(token)
+    TokenName.objects.filter(pk=token_id).delete()
     token.delete()
     log.record(actor=actor, action="token_revoke", before=description, reason=reason)
     return description
@@ -67,4 +75,9 @@ def list_tokens(*, user: Any) -> Sequence[dict[str, Any]]:
 
 
 def _describe(token: Any) -> dict[str, Any]:
-    return {"id": token.token_key, "user": token.user.get_username(), "expires_at": format_time(token.expiry)}
+    return {
+        "id": token.token_key,
+        "name": TokenName.objects.filter(pk=token.token_key).values_list("name", flat=True).first() or "",
+        "user": token.user.get_username(),
+        "expires_at": format_time(token.expiry),
+    }

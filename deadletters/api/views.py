@@ -18,9 +18,11 @@ from rest_framework.request import Request
 from deadletters.api import bodies, shapes
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import error_response
+from deadletters.audit import queries as audit_queries
 from deadletters.connectors import jsonlines, reporting
-from deadletters.core.permissions import RECOVER, REPORT, TRIAGE, VIEW
+from deadletters.core.permissions import RECOVER, REPORT, TRIAGE
 from deadletters.filters import (
+    AuditFilter,
     CursorPage,
     GroupFilter,
     ItemFilter,
@@ -45,15 +47,15 @@ from deadletters.recovery import services as run_services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
-from deadletters.reports import export_letters, export_queries, export_records, subjects
+from deadletters.reports import export_audit, export_letters, export_queries, export_records, subjects
 from deadletters.reports.export_formats import format_time
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.redaction import mask_subject, mask_text
 
 JSON = dict[str, Any]
-CAN_TRIAGE = (VIEW, TRIAGE)
-CAN_RECOVER = (VIEW, RECOVER)
-CAN_NOTE = (VIEW, ACTIONS["note"].permission)
+CAN_TRIAGE = (TRIAGE,)
+CAN_RECOVER = (RECOVER,)
+CAN_NOTE = (ACTIONS["note"].permission,)
 CREATED = HTTPStatus.CREATED
 
 
@@ -122,7 +124,7 @@ class LetterDetail(Endpoint):
 class LetterRecover(Endpoint):
     @Operation(
         id="recover_letter",
-        permissions=(VIEW, ACTIONS["recover"].permission),
+        permissions=(ACTIONS["recover"].permission,),
         body=bodies.RecoveryRequest,
         response=shapes.Outcome,
         status=HTTPStatus.ACCEPTED,
@@ -279,9 +281,25 @@ class RunStop(Endpoint):
         return _serialize_run(run_id)
 
 
+class AuditList(Endpoint):
+    @Operation(id="list_audit_entries", filters=AuditFilter, response=shapes.AuditEntry)
+    def get(self, request: Request, filters: AuditFilter) -> JSON:
+        """List audit entries, newest first.
+
+        Entries about accounts, and the addresses and tokens of other users, need `deadletters.audit_accounts`.
+        """
+        page = audit_queries.get_page(filters, user=request.user, now=timezone.now())
+        return _serialize_page(page, map(export_audit.serialize_entry, page.rows))
+
+
 class SourceLetters(Endpoint):
     @Operation(
-        id="report_letter", permissions=[REPORT], body=bodies.Report, is_body_raw=True, response=shapes.ReportOutcome
+        id="report_letter",
+        permissions=[REPORT],
+        needs_view=False,
+        body=bodies.Report,
+        is_body_raw=True,
+        response=shapes.ReportOutcome,
     )
     def post(self, request: Request, source: str) -> JSON:
         """Report a failed message to a webhook connector. Repeating a report has no effect."""
@@ -294,7 +312,9 @@ class SourceLetters(Endpoint):
 
 
 class Receipts(Endpoint):
-    @Operation(id="confirm_recovery", permissions=[REPORT], body=bodies.Receipt, response=shapes.Outcome)
+    @Operation(
+        id="confirm_recovery", permissions=[REPORT], needs_view=False, body=bodies.Receipt, response=shapes.Outcome
+    )
     def post(self, request: Request, data: JSON) -> JSON | HttpResponse:
         """Confirm that a redelivered message was processed, which makes its letter Recovered."""
         dead_letter_id = reporting.report_receipt(user=request.user, token=data["token"])

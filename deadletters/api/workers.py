@@ -6,7 +6,7 @@ Workers call them all the time, so the serializers here only describe them, and 
 import json
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import wraps
@@ -81,7 +81,7 @@ class SourceAuthentication(BaseAuthentication):
 class WorkerOperation(Operation):
     """Passes the name of the token's source and the request's body to the method, which opens its own transactions."""
 
-    permissions: Sequence[str] = ()
+    needs_view: bool = False
     get_max_bytes: Callable[[], int] = lambda: MAX_STATUS_BYTES
 
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:

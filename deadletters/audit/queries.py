@@ -1,4 +1,8 @@
-"""Read the audit log, newest entry first."""
+"""Read the audit log, newest entry first.
+
+Every function takes the user who reads it. Without the `audit_accounts` permission, the entries about accounts are left
+out, and so are the addresses and tokens of other users.
+"""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -9,7 +13,9 @@ from typing import Any, Literal
 from django.db.models import Q, QuerySet, TextField
 from django.db.models.functions import Cast, Left
 
+from deadletters.audit.log import ACCOUNT_ACTIONS
 from deadletters.core.db import fetch_all
+from deadletters.core.permissions import AUDIT_ACCOUNTS
 from deadletters.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.models.activity import NAME_PREFIX
@@ -29,6 +35,7 @@ MAX_JSON_LENGTH = 4_000
 
 _NEWEST_FIRST = ("-at", "-id")
 _TARGET_COLUMNS = {"letter": "dead_letter_id", "group": "group_id", "run": "run_id", "message": "message_id"}
+_LOADED_COLUMNS = [field.attname for field in OperatorAction._meta.fields if not field.name.startswith("fixed_")]
 _QUEUE_NAMES = {table: name for name, table in SOURCES.items() if name != "broker"}
 
 
@@ -37,7 +44,8 @@ class AuditEntry:
     """An operator action, loaded for display or export.
 
     Attributes:
-        action: The stored row. Its `before` and `after` are None if they are too long or too deeply nested.
+        action: The stored row. Its `before` and `after` are None if they are too long or too deeply nested. Its
+            address and token are empty if the user may not see them.
         before, after: The same columns as unmasked JSON text, truncated to `MAX_JSON_LENGTH` + 1 characters.
         letter, group, run: The targets that still exist, once `with_targets()` has loaded them.
     """
@@ -65,64 +73,66 @@ class AuditEntry:
         return _QUEUE_NAMES.get(str(values.get("source")), "") if isinstance(values, dict) else ""
 
 
-def get_page(filters: AuditFilter, *, now: datetime) -> CursorPage[AuditEntry]:
+def get_page(filters: AuditFilter, *, user: Any, now: datetime) -> CursorPage[AuditEntry]:
     """Return one page of matching entries, without their targets."""
-    entries = _load_entries(_filter_actions(filters, now), filters.after, filters.size + 1)
+    entries = _load_entries(_filter_actions(filters, user, now), user, filters.after, filters.size + 1)
     rows = entries[: filters.size]
-    total = count_entries(filters, COUNT_CAP, now=now)
+    total = count_entries(filters, COUNT_CAP, user=user, now=now)
     return CursorPage(
         rows=rows,
         next=rows[-1].cursor if len(entries) > filters.size else None,
         total=min(total, COUNT_CAP),
         is_capped=total > COUNT_CAP,
-        truncated=is_truncated(filters, now),
+        truncated=is_truncated(filters, user=user, now=now),
         scan_limit=SCAN_LIMIT,
     )
 
 
-def get_latest(actions: QuerySet[OperatorAction], limit: int) -> Sequence[AuditEntry]:
+def get_latest(actions: QuerySet[OperatorAction], limit: int, *, user: Any) -> Sequence[AuditEntry]:
     """Return the newest `limit` entries of a queryset, with their targets."""
-    return with_targets(_load_entries(actions, None, limit))
+    return with_targets(_load_entries(_filter_visible(actions, user), user, None, limit))
 
 
-def iter_chunks(filters: AuditFilter, limit: int, *, now: datetime) -> Iterator[Sequence[AuditEntry]]:
+def iter_chunks(filters: AuditFilter, limit: int, *, user: Any, now: datetime) -> Iterator[Sequence[AuditEntry]]:
     """Yield up to `limit` matching entries in chunks, with one query per chunk."""
-    actions = _filter_actions(filters, now)
+    actions = _filter_actions(filters, user, now)
     cursor, remaining = filters.after, limit
-    while remaining > 0 and (entries := _load_entries(actions, cursor, min(EXPORT_CHUNK_SIZE, remaining))):
+    while remaining > 0 and (entries := _load_entries(actions, user, cursor, min(EXPORT_CHUNK_SIZE, remaining))):
         yield entries
         cursor = entries[-1].cursor
         remaining -= len(entries)
 
 
-def count_entries(filters: AuditFilter, cap: int, *, now: datetime) -> int:
+def count_entries(filters: AuditFilter, cap: int, *, user: Any, now: datetime) -> int:
     """Count the matching entries, stopping at `cap` + 1."""
-    return _filter_actions(filters, now).values("pk")[: cap + 1].count()
+    return _filter_actions(filters, user, now).values("pk")[: cap + 1].count()
 
 
-def is_truncated(filters: AuditFilter, now: datetime) -> bool:
+def is_truncated(filters: AuditFilter, *, user: Any, now: datetime) -> bool:
     """Return True if `SCAN_LIMIT` prevents the filter from examining every candidate entry."""
     if not _get_unindexed_condition(filters):
         return False
-    return _filter_by_indexes(filters, now).order_by(*_NEWEST_FIRST)[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
+    return _filter_by_indexes(filters, user, now).order_by(*_NEWEST_FIRST)[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
 
 
-def get_distinct_values(column: Literal["actor", "action"]) -> list[str]:
+def get_distinct_values(column: Literal["actor", "action"], *, user: Any) -> list[str]:
     """Return up to `MAX_SUGGESTIONS` distinct values of a column, sorted.
 
     This is a loose index scan: it costs one index lookup per value, where DISTINCT would read every row.
     """
     value, table = f"left({column}, {NAME_PREFIX})", OperatorAction._meta.db_table
+    visible = "NOT action ^@ ANY (%s)"
     sql = f"""
         WITH RECURSIVE names AS (
-            (SELECT {value} AS name FROM {table} ORDER BY 1 LIMIT 1)
+            (SELECT {value} AS name FROM {table} WHERE {visible} ORDER BY 1 LIMIT 1)
             UNION ALL
-            SELECT (SELECT {value} FROM {table} WHERE {value} > names.name ORDER BY 1 LIMIT 1)
+            SELECT (SELECT {value} FROM {table} WHERE {value} > names.name AND {visible} ORDER BY 1 LIMIT 1)
               FROM names WHERE name IS NOT NULL
         )
         SELECT name FROM names WHERE name IS NOT NULL LIMIT {MAX_SUGGESTIONS}
     """  # noqa: S608 - interpolates only constants
-    return [name for (name,) in fetch_all(sql, [])]
+    hidden = list(_get_hidden_prefixes(user))
+    return [name for (name,) in fetch_all(sql, [hidden, hidden])]
 
 
 def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:
@@ -142,8 +152,23 @@ def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:
     ]
 
 
-def _filter_actions(filters: AuditFilter, now: datetime) -> QuerySet[OperatorAction]:
-    actions = _filter_by_indexes(filters, now)
+def parse_values(text: str | None) -> Any:
+    """Parse the JSON text of `before` or `after`. Return None if it is too long or too deeply nested."""
+    if text is None or len(text) > MAX_JSON_LENGTH or measure_depth(text) > MAX_DEPTH:
+        return None
+    return json.loads(text)
+
+
+def _get_hidden_prefixes(user: Any) -> tuple[str, ...]:
+    return () if user.has_perm(AUDIT_ACCOUNTS) else ACCOUNT_ACTIONS
+
+
+def _filter_visible(actions: QuerySet[OperatorAction], user: Any) -> QuerySet[OperatorAction]:
+    return actions.filter(*(~Q(action__startswith=prefix) for prefix in _get_hidden_prefixes(user)))
+
+
+def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[OperatorAction]:
+    actions = _filter_by_indexes(filters, user, now)
     if condition := _get_unindexed_condition(filters):
         recent_ids = actions.order_by(*_NEWEST_FIRST).values("id")[:SCAN_LIMIT]
         actions = OperatorAction.objects.filter(condition, id__in=recent_ids)
@@ -156,8 +181,10 @@ def _filter_actions(filters: AuditFilter, now: datetime) -> QuerySet[OperatorAct
     return actions
 
 
-def _filter_by_indexes(filters: AuditFilter, now: datetime) -> QuerySet[OperatorAction]:
-    actions = OperatorAction.objects.all()
+def _filter_by_indexes(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[OperatorAction]:
+    if filters.action.startswith(_get_hidden_prefixes(user)):  # The time to skip the entries would reveal their number.
+        return OperatorAction.objects.none()
+    actions = _filter_visible(OperatorAction.objects.all(), user)
     since, until = filters.times(now)
     if since:
         actions = actions.filter(at__gte=since)
@@ -189,22 +216,20 @@ def _get_unindexed_condition(filters: AuditFilter) -> Q:
     return condition
 
 
-def _load_entries(actions: QuerySet[OperatorAction], after: NumberedCursor | None, limit: int) -> list[AuditEntry]:
+def _load_entries(
+    actions: QuerySet[OperatorAction], user: Any, after: NumberedCursor | None, limit: int
+) -> list[AuditEntry]:
     if after is not None:
         # The redundant `at__lte` gives PostgreSQL a bound for the index scan.
         actions = actions.filter(Q(at=after.at, id__lt=after.position) | Q(at__lt=after.at), at__lte=after.at)
-    annotated = actions.defer("before", "after").annotate(
-        before_text=Left(Cast("before", TextField()), MAX_JSON_LENGTH + 1),
-        after_text=Left(Cast("after", TextField()), MAX_JSON_LENGTH + 1),
-    )
+    excerpts = [Left(Cast(name, TextField()), MAX_JSON_LENGTH + 1) for name in ("before", "after")]
+    rows = actions.order_by(*_NEWEST_FIRST).values_list(*excerpts, "reason", "erased_at", *_LOADED_COLUMNS)
     entries = []
-    for action in annotated.order_by(*_NEWEST_FIRST)[:limit]:
-        action.before, action.after = _parse_json(action.before_text), _parse_json(action.after_text)
-        entries.append(AuditEntry(action=action, before=action.before_text, after=action.after_text))
+    for before_text, after_text, reason, erased_at, *values in rows[:limit]:
+        action = OperatorAction(**dict(zip(_LOADED_COLUMNS, values, strict=True)))
+        action.before, action.after = parse_values(before_text), parse_values(after_text)
+        action.reason, action.erased_at = reason, erased_at
+        if action.actor_id != str(user.pk) and not user.has_perm(AUDIT_ACCOUNTS):
+            action.ip_address, action.token_id, action.token_name = None, "", ""
+        entries.append(AuditEntry(action=action, before=before_text, after=after_text))
     return entries
-
-
-def _parse_json(text: str | None) -> Any:
-    if text is None or len(text) > MAX_JSON_LENGTH or measure_depth(text) > MAX_DEPTH:
-        return None
-    return json.loads(text)

@@ -7,6 +7,7 @@ EDIT_PAYLOAD = "deadletters.edit_payload"
 REVEAL = "deadletters.reveal"
 PURGE = "deadletters.purge"
 REPORT = "deadletters.report"
+AUDIT_ACCOUNTS = "deadletters.audit_accounts"
 ADD_SOURCE = "deadletters.add_remotesource"
 CHANGE_SOURCE = "deadletters.change_remotesource"
 REMOVE_SOURCE = "deadletters.delete_remotesource"
@@ -43,6 +44,7 @@ GROUPS = {
         EDIT_PAYLOAD,
         REVEAL,
         PURGE,
+        AUDIT_ACCOUNTS,
         *_CONFIGURE,
         *MANAGE_SOURCES,
     ),

@@ -1,25 +1,52 @@
-"""Check that a request's body arrived whole and can be parsed.
+"""Find a request's client, and check that its body arrived whole and can be parsed."""
 
-Django treats a body that it cannot read as empty, so a view would act on its defaults.
-"""
-
+import re
 from collections.abc import Collection
 from http import HTTPStatus
+from ipaddress import ip_address
 from urllib.parse import parse_qsl
 
 from django.core.exceptions import RequestDataTooBig
 from django.http import HttpRequest, RawPostDataException
 from django.utils.translation import gettext as _
 
+from deadletters.conf import conf
 from deadletters.core.exceptions import UnreadableBody
 
 URLENCODED = "application/x-www-form-urlencoded"
 MULTIPART = "multipart/form-data"
 FORM_TYPES = (URLENCODED, MULTIPART)
 
+_ADDRESS_WITH_PORT = re.compile(r"\[(.+)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
+
+
+def get_client_address(request: HttpRequest) -> str | None:
+    """Return the client's IP address, or None if it is unknown, as on a Unix socket.
+
+    Each of the PROXY_COUNT trusted proxies appends its peer to X-Forwarded-For, so the client controls only the entries
+    before theirs. If the expected entry is missing or malformed, the result is the address of the connection's peer.
+    """
+    count = conf().proxy_count
+    forwarded = request.META.get("HTTP_X_FORWARDED_FOR", "").split(",")
+    address = _parse_address(forwarded[-count]) if 0 < count <= len(forwarded) else None
+    return address or _parse_address(request.META.get("REMOTE_ADDR") or "")
+
+
+def _parse_address(text: str) -> str | None:
+    text = text.strip()
+    if match := _ADDRESS_WITH_PORT.fullmatch(text):
+        text = match[1] or match[2]
+    try:
+        address = ip_address(text.partition("%")[0])  # An IPv6 zone can be any text, and PostgreSQL rejects it.
+    except ValueError:
+        return None
+    return str(getattr(address, "ipv4_mapped", None) or address)
+
 
 def check_body(request: HttpRequest, content_types: Collection[str], *, max_bytes: int | None = None) -> bytes:
     """Read and return the body of a request. An empty body is accepted with any content type.
+
+    Django treats a body that it cannot read as empty, so a view would act on its defaults.
 
     `max_bytes` replaces DATA_UPLOAD_MAX_MEMORY_SIZE. With it, `request.body` cannot be used afterwards.
 

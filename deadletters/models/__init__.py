@@ -1,8 +1,8 @@
 """Models of the deadletters app."""
 
-from deadletters.models.activity import LegalHold, Note, OperatorAction, SavedView
+from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.alerts import Alert, AlertKind, AlertRule
-from deadletters.models.api import IdempotencyKey
+from deadletters.models.api import IdempotencyKey, TokenName
 from deadletters.models.connectors import ConnectorState, MessageSuccess
 from deadletters.models.groups import (
     FailureGroup,
@@ -46,6 +46,7 @@ __all__ = [
     "Alert",
     "AlertKind",
     "AlertRule",
+    "AuditText",
     "ConnectorState",
     "DeadLetter",
     "DeadLetterPayload",
@@ -88,4 +89,5 @@ __all__ = [
     "SourceWorker",
     "SubjectCount",
     "SubjectDelta",
+    "TokenName",
 ]

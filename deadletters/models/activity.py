@@ -1,14 +1,20 @@
 """User activity: notes, the audit log, legal holds and saved views."""
 
+from datetime import datetime
+from typing import Any
+
 from django.db import models
-from django.db.models import F, Q
-from django.db.models.functions import Left, Now
+from django.db.models import F, Func, Q
+from django.db.models.functions import Coalesce, Left, Now
 
 from deadletters.models.groups import FailureGroup
 from deadletters.models.letters import DeadLetter
 
 NAME_PREFIX = 200
 """The number of leading characters of `actor` and `action` that are indexed. Index entries have a size limit."""
+
+ERASED = "[erased]"
+"""Replaces the ID of an erased subject in the audit log."""
 
 
 class Note(models.Model):
@@ -50,11 +56,58 @@ class Note(models.Model):
         ]
 
 
-class OperatorAction(models.Model):
-    """An audit log entry, written in the same transaction as the change that it describes.
+class AuditText(models.Model):
+    """The part of an audit entry that can name a subject: its comment, and the text in its values.
 
-    A trigger rejects UPDATE and DELETE. There are no foreign keys, so the entry outlives its user and its target.
+    A trigger allows only one change: replacing parts of the text with `ERASED`. The entries of a bulk action can share
+    a row.
     """
+
+    id = models.BigAutoField(primary_key=True)
+    before = models.JSONField(null=True)
+    after = models.JSONField(null=True)
+    reason = models.TextField(db_default="")
+    erased_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "deadletters_audit_texts"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+
+
+class OperatorActionManager(models.Manager["OperatorAction"]):
+    """Combines the fixed and the erasable part of each entry."""
+
+    def get_queryset(self) -> models.QuerySet["OperatorAction"]:
+        values = {
+            name: Coalesce(
+                Func(f"fixed_{name}", f"text__{name}", template="(%(expressions)s)", arg_joiner=" || "),
+                f"fixed_{name}",
+            )
+            for name in ("before", "after")
+        }
+        reason = Coalesce("text__reason", "fixed_reason")
+        return super().get_queryset().annotate(**values, reason=reason, erased_at=F("text__erased_at"))
+
+
+class OperatorAction(models.Model):
+    """An audit log entry, written by `audit.log` in the same transaction as the change that it describes.
+
+    A trigger rejects UPDATE and DELETE. The user and the targets are not foreign keys, so the entry outlives them.
+
+    Attributes:
+        before, after, reason: The changed values and the user's comment. The manager adds them.
+        erased_at: When a subject was last erased from them. The manager adds this too.
+        fixed_before, fixed_after, fixed_reason: The part that cannot be erased. For an entry from an older version or
+            another program, that is everything.
+        ip_address: The client's address, unless the action came from a command or a worker.
+        token_id, token_name: The API token that authenticated the request, as `tokens list` shows it.
+    """
+
+    before: Any
+    after: Any
+    reason: str
+    erased_at: datetime | None
 
     id = models.BigAutoField(primary_key=True)
     at = models.DateTimeField(db_default=Now())
@@ -65,14 +118,21 @@ class OperatorAction(models.Model):
     group_id = models.UUIDField(null=True)
     run_id = models.UUIDField(null=True)
     message_id = models.UUIDField(null=True)
-    before = models.JSONField(null=True)
-    after = models.JSONField(null=True)
-    reason = models.TextField(db_default="")
+    fixed_before = models.JSONField(null=True, db_column="before")
+    fixed_after = models.JSONField(null=True, db_column="after")
+    fixed_reason = models.TextField(db_default="", db_column="reason")
+    text = models.ForeignKey(AuditText, models.DO_NOTHING, db_index=False, null=True, related_name="entries")
+    ip_address = models.GenericIPAddressField(null=True)
+    token_id = models.TextField(db_default="")
+    token_name = models.TextField(db_default="")
+
+    objects = OperatorActionManager()
 
     class Meta:
         db_table = "deadletters_operator_actions"
         required_db_vendor = "postgresql"
         verbose_name = "operator action"
+        permissions = [("audit_accounts", "Can view the audit of accounts and the addresses of other users")]
         indexes = [
             # For the history of a letter, group, run or queued message.
             models.Index(name="deadletters_audit_letter", fields=["dead_letter_id", "at"]),

@@ -36,3 +36,15 @@ class IdempotencyKey(models.Model):
         required_db_vendor = "postgresql"
         default_permissions = ()
         indexes = [models.Index(name="deadletters_idempotency_oldest", fields=["created_at"])]
+
+
+class TokenName(models.Model):
+    """The name of an API token. There is no foreign key, because the app that stores the tokens is optional."""
+
+    token_id = models.TextField(primary_key=True)
+    name = models.CharField(max_length=100)
+
+    class Meta:
+        db_table = "deadletters_token_names"
+        required_db_vendor = "postgresql"
+        default_permissions = ()

@@ -33,23 +33,25 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
     with translation.override(None):
         description = mask_text(filters.describe())
     filters = filters.frozen_at(now)
-    total = queries.count_entries(filters, MAX_ACTIONS, now=now)
-    log.record(
-        actor=actor, action="export", after={"format": str(file_format), "filter": description, "actions": total}
-    )
+    total = queries.count_entries(filters, MAX_ACTIONS, user=user, now=now)
+    # The filter and the total of an export that includes accounts are themselves about accounts.
+    action = "account_audit_export" if user.has_perm(permissions.AUDIT_ACCOUNTS) else "export"
+    log.record(actor=actor, action=action, after={"format": str(file_format), "filter": description, "actions": total})
+    chunks = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
     return stream_export(
-        ([_serialize_entry(entry) for entry in chunk] for chunk in queries.iter_chunks(filters, MAX_ACTIONS, now=now)),
+        ([serialize_entry(entry) for entry in chunk] for chunk in chunks),
         file_format,
         noun="actions",
         description=description,
         started_at=now,
         total=total,
         limit=MAX_ACTIONS,
-        scan_limit=queries.SCAN_LIMIT if queries.is_truncated(filters, now) else None,
+        scan_limit=queries.SCAN_LIMIT if queries.is_truncated(filters, user=user, now=now) else None,
     )
 
 
-def _serialize_entry(entry: queries.AuditEntry) -> dict[str, Any]:
+def serialize_entry(entry: queries.AuditEntry) -> dict[str, Any]:
+    """Return a masked entry for an export or the API."""
     action = entry.action
     with translation.override(None):
         description = describe(action)
@@ -67,6 +69,10 @@ def _serialize_entry(entry: queries.AuditEntry) -> dict[str, Any]:
         "before": _mask_values(entry.before),
         "after": _mask_values(entry.after),
         "reason": mask_text(action.reason),
+        "erased_at": format_time(action.erased_at),
+        "ip_address": action.ip_address,
+        "token_id": action.token_id or None,
+        "token_name": mask_text(action.token_name) or None,
     }
 
 

@@ -200,8 +200,9 @@ def get_changes_since(since: datetime, source: str | None = None) -> ChangesSinc
 
 def get_actions_by_others(since: datetime, user: Any) -> Sequence[queries.AuditEntry]:
     """Return other users' audit entries since the previous visit, newest first."""
-    actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk)).exclude(action=DENIED)
-    return queries.get_latest(actions, LAST_ACTIONS)
+    actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
+    actions = actions.exclude(action=DENIED).exclude(action__startswith="account_sign")
+    return queries.get_latest(actions, LAST_ACTIONS, user=user)
 
 
 def get_top_subjects(source: str | None = None) -> Sequence[Any]:

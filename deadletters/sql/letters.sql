@@ -1,4 +1,4 @@
--- Pure helper functions for letters, and the audit log's trigger. Nothing here takes locks.
+-- Pure helper functions for letters, and the audit log's triggers. Nothing here takes locks.
 
 -- Returns the first non-blank line of an error, truncated to 300 characters. NULL stays NULL, so that a missing error
 -- can be told from an empty one. Indexing replaces it with the line that `parsing/error_lines.py` finds.
@@ -31,12 +31,38 @@ BEGIN
     ) THEN
         RETURN NULL;
     END IF;
-    RAISE EXCEPTION 'deadletters_operator_actions is append-only' USING ERRCODE = 'insufficient_privilege';
+    RAISE EXCEPTION '% is append-only', TG_TABLE_NAME USING ERRCODE = 'insufficient_privilege';
 END $$;
 CREATE TRIGGER deadletters_audit_append_only BEFORE UPDATE OR DELETE ON deadletters_operator_actions
     FOR EACH ROW EXECUTE FUNCTION deadletters_audit_append_only();
 CREATE TRIGGER deadletters_audit_no_truncate AFTER TRUNCATE ON deadletters_operator_actions
     FOR EACH STATEMENT EXECUTE FUNCTION deadletters_audit_append_only();
+-- The texts need no trigger for TRUNCATE, which their foreign key allows only together with the entries.
+CREATE TRIGGER deadletters_audit_texts_no_delete BEFORE DELETE ON deadletters_audit_texts
+    FOR EACH ROW EXECUTE FUNCTION deadletters_audit_append_only();
+
+-- Returns true if p_new is p_old with any number of parts replaced by the erasure marker. NULL must stay NULL.
+CREATE FUNCTION deadletters_is_erasure(p_old text, p_new text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(p_old LIKE replace(regexp_replace(p_new, '([\\%_])', '\\\1', 'g'), '{{erased}}', '_%'),
+                    p_old IS NULL AND p_new IS NULL)
+$$;
+
+-- Allows the text of an audit entry to be erased, but not rewritten, and records when that happened.
+CREATE FUNCTION deadletters_audit_erase_only() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF NEW.id <> OLD.id
+        OR NOT deadletters_is_erasure(OLD.reason, NEW.reason)
+        OR NOT deadletters_is_erasure(OLD.before::text, NEW.before::text)
+        OR NOT deadletters_is_erasure(OLD.after::text, NEW.after::text)
+    THEN
+        RAISE EXCEPTION '% is append-only, except for erasure', TG_TABLE_NAME USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    NEW.erased_at := CASE WHEN (NEW.reason, NEW.before, NEW.after) IS DISTINCT FROM (OLD.reason, OLD.before, OLD.after)
+                          THEN now() ELSE OLD.erased_at END;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER deadletters_audit_erase_only BEFORE UPDATE ON deadletters_audit_texts
+    FOR EACH ROW EXECUTE FUNCTION deadletters_audit_erase_only();
 
 -- Returns true if a run item has been sent as a probe (see recovery/probes.py), and false for NULL. Takes no locks.
 --

@@ -1,4 +1,4 @@
-"""Read connectors, subject rules and decoders from the TOML file that DEADLETTERS_CONFIG names."""
+"""Read connectors, subject rules, decoders and sign-in rules from the TOML file that DEADLETTERS_CONFIG names."""
 
 import re
 import tomllib
@@ -8,12 +8,13 @@ from typing import Any
 from deadletters.standalone.environment import env
 
 VARIABLE = "DEADLETTERS_CONFIG"
+MAX_IDLE_MINUTES = 365 * 24 * 60
 
 _REFERENCE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
 
 
 def read_config_file() -> dict[str, Any]:
-    """Return the file's content as keys of the DEADLETTERS setting, which validates the values.
+    """Return the file's content as keys of the DEADLETTERS setting, which validates the values, and SIGN_IN.
 
     `${NAME}` in a string is replaced by that environment variable. Raises SystemExit if the file cannot be used.
     """
@@ -24,13 +25,31 @@ def read_config_file() -> dict[str, Any]:
         config = _expand(tomllib.loads(Path(path).read_text(encoding="utf-8")))
     except (OSError, ValueError) as error:
         raise SystemExit(f"{VARIABLE}: cannot read {path}: {error}") from None
-    if unknown := config.keys() - {"connectors", "subject_rules", "decoders", "observation_seconds"}:
+    if unknown := config.keys() - {"connectors", "subject_rules", "decoders", "observation_seconds", "sign_in"}:
         raise SystemExit(f"{VARIABLE}: unknown key {min(unknown)!r} in {path}.")
     connectors = config.get("connectors", {})
     if not isinstance(connectors, dict) or not all(isinstance(table, dict) for table in connectors.values()):
         raise SystemExit(f"{VARIABLE}: each connector in {path} must be a table, such as [connectors.orders].")
     config["connectors"] = {name: _upper_keys(table) for name, table in connectors.items()}
     return _upper_keys(config)
+
+
+def get_sign_in_rules(table: object) -> tuple[bool, int]:
+    """Return whether a second factor is required, and the minutes after which an idle session ends (0 for never).
+
+    `table` is the file's `[sign_in]`. The environment overrides it. Raises SystemExit for an invalid value.
+    """
+    if not isinstance(table, dict) or table.keys() - {"require_second_factor", "idle_minutes"}:
+        raise SystemExit(f"{VARIABLE}: [sign_in] must be a table with only require_second_factor and idle_minutes.")
+    is_required, minutes = table.get("require_second_factor", False), table.get("idle_minutes", 0)
+    if not isinstance(is_required, bool):
+        raise SystemExit(f"{VARIABLE}: require_second_factor must be true or false.")
+    if type(minutes) is not int or not 0 <= minutes <= MAX_IDLE_MINUTES:
+        raise SystemExit(f"{VARIABLE}: idle_minutes must be an integer from 0 to {MAX_IDLE_MINUTES}.")
+    return (
+        env.flag("DEADLETTERS_REQUIRE_SECOND_FACTOR", default=is_required),
+        env.number("DEADLETTERS_IDLE_MINUTES", default=minutes, minimum=0, maximum=MAX_IDLE_MINUTES),
+    )
 
 
 def _upper_keys(table: dict[str, Any]) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import structlog
 from csp.constants import NONE, SELF
 
 from deadletters.standalone import embedded
-from deadletters.standalone.config_file import read_config_file
+from deadletters.standalone.config_file import get_sign_in_rules, read_config_file
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.environment import (
     database_settings,
@@ -78,6 +78,7 @@ MIDDLEWARE = [
     "django.contrib.messages.middleware.MessageMiddleware",
     "allauth.account.middleware.AccountMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
+    "deadletters.standalone.accounts.sessions.SessionPolicyMiddleware",
 ]
 
 ROOT_URLCONF = "deadletters.standalone.urls"
@@ -174,6 +175,8 @@ CONTENT_SECURITY_POLICY = {
 }
 
 SESSION_COOKIE_AGE = env.number("DEADLETTERS_SESSION_HOURS", default=12, minimum=1, maximum=24 * 365) * 3600
+_config_file = read_config_file()
+REQUIRE_SECOND_FACTOR, IDLE_MINUTES = get_sign_in_rules(_config_file.pop("SIGN_IN", {}))
 # All web processes share the throttling counters. MAX_ENTRIES is high so that an attacker cannot easily evict them.
 CACHES = {
     "default": {
@@ -182,13 +185,13 @@ CACHES = {
         "OPTIONS": {"MAX_ENTRIES": 50_000},
     },
 }
-ALLAUTH_TRUSTED_PROXY_COUNT = env.number("DEADLETTERS_PROXY_COUNT", default=int(HTTPS), minimum=0, maximum=10)
 ACCOUNT_ADAPTER = "deadletters.standalone.accounts.adapters.AccountAdapter"
 ACCOUNT_RATE_LIMITS = {"login": "30/m/ip", "login_failed": "10/m/ip,5/5m/key", "login_username": "5/5m/key"}
 ACCOUNT_SESSION_REMEMBER = True
 ACCOUNT_EMAIL_VERIFICATION = "none"
 ACCOUNT_UNIQUE_EMAIL = False  # An e-mail address never identifies an account.
 ACCOUNT_REAUTHENTICATION_METHODS = ["password", "mfa"]
+MFA_ADAPTER = "deadletters.standalone.accounts.adapters.MFAAdapter"
 MFA_ALLOW_UNVERIFIED_EMAIL = True
 MFA_TOTP_ISSUER = "Deadletters"
 MFA_TOTP_TOLERANCE = 1
@@ -226,7 +229,8 @@ DEADLETTERS: dict[str, Any] = {
     "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),
     "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),
     "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, minimum=1, maximum=600),
-    **read_config_file(),
+    "PROXY_COUNT": env.number("DEADLETTERS_PROXY_COUNT", default=int(HTTPS), minimum=0, maximum=10),
+    **_config_file,
 }
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     DEADLETTERS["CONNECTORS"] = {

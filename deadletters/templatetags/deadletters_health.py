@@ -19,6 +19,8 @@ def get_health(context: Any) -> Section[Health] | None:
     """Return the state of the periodic work, or None if the user may not view the dashboard."""
     request = context.get("request")  # The page for a server error has none, and must not use the database.
     user = getattr(request, "user", None)
+    if getattr(request, "needs_second_factor", False):  # Set by the stand-alone product.
+        return None
     return _load_health(request) if user and user.has_perm(permissions.VIEW) else None
 
 

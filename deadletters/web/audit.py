@@ -22,7 +22,7 @@ from deadletters.web.common.decorators import require_permission
 class AuditFilterForm(FilterForm):
     """The filter bar. Target IDs arrive through links from other pages, so their fields are hidden."""
 
-    def __init__(self, params: QueryDict) -> None:
+    def __init__(self, params: QueryDict, user: Any) -> None:
         super().__init__(AuditFilter, params)
         self.order_fields(["q", "actor", "action", "target", "since", "until"])
         for name in ("letter", "group", "run", "message", "size", "after"):
@@ -32,7 +32,7 @@ class AuditFilterForm(FilterForm):
         for name in ("since", "until"):
             self.fields[name].help_text = ""  # The page shows one hint for both.
 
-        codes = {*queries.get_distinct_values("action"), params.get("action", "")} - {""}
+        codes = {*queries.get_distinct_values("action", user=user), params.get("action", "")} - {""}
         choices = [(code, get_action_label(code)) for code in sorted(codes, key=get_action_label)]
         self.fields["action"].widget = forms.Select(choices=[("", _("Any")), *choices])
 
@@ -42,14 +42,15 @@ class AuditFilterForm(FilterForm):
 def action_list(request: HttpRequest) -> HttpResponse:
     """Show a page of the audit log. An invalid filter gives status 400, field errors and no entries."""
     now = timezone.now()
-    form = AuditFilterForm(request.GET)
-    context: dict[str, Any] = {"form": form, "usernames": queries.get_distinct_values("actor"), "now": now}
+    form = AuditFilterForm(request.GET, request.user)
+    usernames = queries.get_distinct_values("actor", user=request.user)
+    context: dict[str, Any] = {"form": form, "usernames": usernames, "now": now}
     if not form.is_valid():
         return render(request, "deadletters/audit/list.html", context, status=400)
 
     filters = form.get_filter()
     # If a search times out, the form must still render so that the user can narrow it.
-    section = load_section("audit", lambda: queries.get_page(filters, now=now))
+    section = load_section("audit", lambda: queries.get_page(filters, user=request.user, now=now))
     context |= {
         "filters": filters,
         "filter_objects": get_filter_objects(filters),

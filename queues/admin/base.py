@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 from django.contrib import admin
 from django.contrib.admin.utils import display_for_value
 from django.contrib.admin.views.main import ChangeList
-from django.core.exceptions import ValidationError
+from django.contrib.auth import get_permission_codename
+from django.core.exceptions import PermissionDenied, ValidationError
 from django.db.models import CharField, Model, Q, QuerySet, TextField
 from django.http import HttpRequest
 from django.template.loader import render_to_string
@@ -56,6 +57,9 @@ class ReadOnlyAdmin(_Admin):
             self.search_help_text = f"Search by exact {names}."  # type: ignore[misc]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """Refuse a user who may not view the rows. Django would say whether a row exists, or offer to delete it."""
+        if not self.has_view_permission(request):
+            raise PermissionDenied
         return super().get_queryset(request).defer(*self.deferred_fields)
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
@@ -106,6 +110,10 @@ class ReadOnlyAdmin(_Admin):
 
     def has_module_permission(self, request: HttpRequest) -> bool:
         return self.has_view_permission(request)
+
+    def has_view_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
+        """Unlike in Django's default, the change permission is not enough."""
+        return request.user.has_perm(f"{self.opts.app_label}.{get_permission_codename('view', self.opts)}")
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         return False

@@ -111,7 +111,7 @@ def test_untrusted_text_is_not_executed(open_page):
         generation=HOSTILE,
     )
     OperatorAction.objects.create(
-        actor=HOSTILE, action=HOSTILE, dead_letter_id=letter.pk, after={HOSTILE: HOSTILE}, reason=HOSTILE
+        actor=HOSTILE, action=HOSTILE, dead_letter_id=letter.pk, fixed_after={HOSTILE: HOSTILE}, fixed_reason=HOSTILE
     )
     page = open_page()
     sign_in(page, "lea", f"/letters/{letter.pk}/")

@@ -184,6 +184,7 @@ def test_invalid_retry_limits_are_rejected(limits):
 )
 def test_audit_log_is_append_only(change):
     record(actor=Actor(name="ann"), action="recover")
+    connection.check_constraints()  # TRUNCATE refuses a table with deferred checks anyway.
     with pytest.raises(DatabaseError, match="append-only"), transaction.atomic(), connection.cursor() as cursor:
         cursor.execute(change)
 

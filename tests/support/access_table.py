@@ -144,6 +144,7 @@ API_RULES = {
     "run_resume": {"POST": _RECOVER},
     "run_end_wait": {"POST": _RECOVER},
     "run_stop": {"POST": _RECOVER},
+    "audit_list": {"GET": _VIEW},
     "source_letters": {"POST": {permissions.REPORT}},
     "receipts": {"POST": {permissions.REPORT}},
     "schema": {"GET": set()},

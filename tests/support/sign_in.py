@@ -3,10 +3,24 @@
 import time
 
 from allauth.mfa.totp.internal import auth as totp
+from django.contrib.auth import get_user
+from django.urls import reverse
 
 from deadletters.standalone.environment import get_oidc_apps
+from tests.support.factories import PASSWORD
 
 TOTP_SECRET = "JBSWY3DPEHPK3PXP"
+
+
+def log_in(client, password=PASSWORD, username="olga", **extra):
+    """Submit the sign-in form and return True if the client is then signed in."""
+    client.post(reverse("login"), {"login": username, "password": password}, **extra)
+    return get_user(client).is_authenticated
+
+
+def submit_code(client, code):
+    client.post(reverse("mfa_authenticate"), {"code": code})
+    return get_user(client).is_authenticated
 
 
 def enable_totp(user) -> None:

@@ -71,7 +71,7 @@ def add_subject_note(*, subject_type: str, subject_id: str, text: str, user: Any
     if duplicate := find_duplicates(text, actor).filter(subject_key=key).first():
         return duplicate
     note = Note.objects.create(subject_key=key, text=text, author=actor.name)
-    # Audit entries cannot be purged, so they must not contain the subject's id.
+    # The entry outlives a purge of the subject's letters, so it does not name the subject.
     log.record(actor=actor, action="subject_note", after={"note_id": note.pk, "subject_type": subject_type[:200]})
     return note
 

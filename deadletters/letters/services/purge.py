@@ -11,14 +11,14 @@ from django.db.models.functions import Greatest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.audit.log import authorize_selection
+from deadletters.audit.log import authorize_selection, record_many
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import Cursor, LetterFilter
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import clean_reason
-from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, RecoveryStatus
 from queues import wakeups
 from queues.core.sources import SOURCES
 from queues.store.controls import database_now
@@ -98,14 +98,10 @@ def purge_letters(
     purged = [letter for letter in letters if outcomes[letter.pk] == "purged"]
 
     # Audit entries cannot be deleted, so they must not contain the payload or the error.
-    OperatorAction.objects.bulk_create(
-        OperatorAction(
-            actor=actor.name,
-            actor_id=actor.id,
-            action="purge",
-            dead_letter_id=letter.pk,
-            reason=reason,
-            before={
+    entries = (
+        {
+            "dead_letter_id": letter.pk,
+            "before": {
                 "source": letter.source_table,
                 "message_id": str(letter.source_id),
                 "type": letter.message_type[:500],
@@ -113,9 +109,10 @@ def purge_letters(
                 "dead_lettered_at": letter.dead_lettered_at.isoformat(),
                 "recovery_status": letter.recovery_status,
             },
-        )
+        }
         for letter in purged
     )
+    record_many(entries, actor=actor, action="purge", reason=reason)
     if unblock_streams:
         for source in {letter.source_table for letter in purged} & set(SOURCES):
             wakeups.wake(source)

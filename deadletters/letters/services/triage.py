@@ -15,7 +15,6 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
-from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange, field_error
@@ -25,7 +24,7 @@ from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.services import transitions
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.transitions import RecoverResult
-from deadletters.models import DeadLetter, Disposition, FailureGroup, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 from deadletters.policies.decisions import apply_policies
 from queues import wakeups
 from queues.core.redaction import mask_text
@@ -212,23 +211,12 @@ def save_values(
 
 
 def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, reason: str) -> None:
-    """Write one audit entry for each changed letter, in one query."""
-    reason = mask_text(make_storable(reason))
+    """Write one audit entry for each changed letter."""
     entries = []
     for letter_id, change in changes.items():
         before, after = change.as_json()
-        entries.append(
-            OperatorAction(
-                actor=actor.name,
-                actor_id=actor.id,
-                action=code,
-                dead_letter_id=letter_id,
-                before=before or None,
-                after=after,
-                reason=reason,
-            )
-        )
-    OperatorAction.objects.bulk_create(entries)
+        entries.append({"dead_letter_id": letter_id, "before": before or None, "after": after})
+    log.record_many(entries, actor=actor, action=code, reason=reason)
 
 
 def _copy_group_holds(ids: Sequence[UUID]) -> None:

@@ -15,6 +15,7 @@ def register(subparsers: Any) -> None:
     create = add_subcommand(actions, "create", handle_create, "print a new token that has a user's permissions")
     create.add_argument("username")
     create.add_argument("--days", type=int, default=90, help="days until the token expires (default: 90)")
+    create.add_argument("--name", default="", help="a name for the audit log, such as the program that uses it")
     add_comment_option(create)
     add_subcommand(actions, "list", handle_list, "list the tokens, without their secrets")
     revoke = add_subcommand(actions, "revoke", handle_revoke, "delete a token")
@@ -27,7 +28,7 @@ def handle_create(context: Context) -> int:
 
     options = context.options
     owner = get_active_user(options.username)
-    token = create_token(user=context.user, owner=owner, days=options.days, reason=options.comment)
+    token = create_token(user=context.user, owner=owner, days=options.days, name=options.name, reason=options.comment)
     context.write_message(f"Token {token['id']} expires at {token['expires_at']}. It is shown only once.")
     context.write_result(token, token["token"])
     return SUCCESS
@@ -37,7 +38,8 @@ def handle_list(context: Context) -> int:
     from deadletters.api.tokens import list_tokens
 
     for token in list_tokens(user=context.user):
-        context.write_result(token, f"{token['id']}  {token['user']}  expires {token['expires_at'] or 'never'}")
+        line = f"{token['id']}  {token['user']}  expires {token['expires_at'] or 'never'}  {token['name']}"
+        context.write_result(token, line.rstrip())
     return SUCCESS
 
 

@@ -5,13 +5,21 @@ from typing import Any
 import structlog
 from allauth.account.adapter import DefaultAccountAdapter
 from allauth.core import ratelimit
+from allauth.core.exceptions import ImmediateHttpResponse
+from allauth.mfa.adapter import DefaultMFAAdapter
+from allauth.mfa.utils import is_mfa_enabled
 from allauth.socialaccount.adapter import DefaultSocialAccountAdapter
 from django.conf import settings
+from django.contrib.auth import logout
 from django.contrib.auth.models import Group, User
 from django.db import transaction
 from django.http import HttpRequest
+from django.shortcuts import redirect
 
+from deadletters.audit.log import Actor, record_refusal
 from deadletters.core import visits
+from deadletters.core.requests import get_client_address
+from deadletters.standalone.accounts import sessions
 
 log = structlog.get_logger(__name__)
 
@@ -24,10 +32,20 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
     def is_open_for_signup(self, request: HttpRequest) -> bool:
         return False
 
+    def get_client_ip(self, request: HttpRequest) -> str:
+        """Throttle by the address that the audit log records. Clients without one share a limit."""
+        return get_client_address(request) or "::"
+
+    def get_reauthentication_methods(self, user: Any) -> list[dict[str, Any]]:
+        """Once a user has a second factor, the password can neither remove it nor show the recovery codes."""
+        methods: list[dict[str, Any]] = super().get_reauthentication_methods(user)
+        return [method for method in methods if method["id"] != "reauthenticate" or not is_mfa_enabled(user)]
+
     def authenticate(self, request: HttpRequest, **credentials: Any) -> Any:
         username = credentials.get("username", "")
         # An unknown name is not logged, because it may be a password that was typed into the wrong field.
-        known_name = username if User.objects.filter(username=username).exists() else None
+        user_id = User.objects.filter(username=username).values_list("pk", flat=True).first()
+        known_name = username if user_id else None
         with structlog.contextvars.bound_contextvars(username=known_name):
             # allauth counts failures per username and Host header, whose port the client can vary.
             if not ratelimit.consume(request, action="login_username", key=username):
@@ -35,12 +53,21 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
             user = super().authenticate(request, **credentials)
         if user is None:
             log.warning("sign_in_failed", username=known_name, ip=self.get_client_ip(request))
+            record_refusal(actor=Actor(name=known_name or "", id=str(user_id or "")), action="account_sign_in_failed")
         else:
             ratelimit.clear(request, action="login_username", key=username)
         return user
 
+    def pre_login(self, request: HttpRequest, user: Any, **kwargs: Any) -> Any:
+        """Note the version of the second factors before allauth decides whether to ask for one."""
+        request.session[sessions.FACTOR_VERSION] = sessions.get_factor_version(user.pk)
+        return super().pre_login(request, user, **kwargs)
+
     def login(self, request: HttpRequest, user: Any) -> None:
-        """Treat the previous sign-in as the previous visit, because a session does not last until the next day."""
+        if request.session.get(sessions.FACTOR_VERSION) != sessions.get_factor_version(user.pk):
+            logout(request)
+            raise ImmediateHttpResponse(redirect("login"))
+        # Treat the previous sign-in as the previous visit, because a session does not last until the next day.
         last_login = user.last_login
         super().login(request, user)
         if last_login:
@@ -50,6 +77,13 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
         if code == THROTTLED:  # Both passwords and authenticator codes end up here.
             log.warning("sign_in_throttled", ip=self.get_client_ip(self.request))
         return super().validation_error(code, *args)
+
+
+class MFAAdapter(DefaultMFAAdapter):  # type: ignore[misc]  # allauth is untyped
+    """Keeps users from removing a second factor that is required."""
+
+    def can_delete_authenticator(self, authenticator: Any) -> bool:
+        return not sessions.is_second_factor_required(authenticator.user)
 
 
 class OIDCAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]  # allauth is untyped

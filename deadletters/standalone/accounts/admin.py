@@ -25,6 +25,10 @@ class AuthenticatorAdmin(mfa_admin.AuthenticatorAdmin):  # type: ignore[misc]  #
     def has_change_permission(self, request: HttpRequest, obj: Model | None = None) -> bool:
         return False
 
+    def has_delete_permission(self, request: HttpRequest, obj: Authenticator | None = None) -> bool:
+        """Administrators change their own factors like any user: with a code, and only if the settings allow it."""
+        return super().has_delete_permission(request, obj) and (obj is None or obj.user_id != request.user.pk)
+
 
 @admin.register(SocialAccount)
 class SocialAccountAdmin(oidc_admin.SocialAccountAdmin):  # type: ignore[misc]  # allauth is untyped

@@ -1,37 +1,57 @@
-"""Session expiry, and log records for sign-in events."""
+"""React to sign-in events: start and end sessions, and write audit entries and log records."""
 
-from datetime import timedelta
 from typing import Any
 
 import structlog
 from allauth.account import signals as account_signals
-from allauth.account.adapter import get_adapter
+from allauth.core import context
 from allauth.mfa import signals as mfa_signals
-from django.conf import settings
+from allauth.mfa.models import Authenticator
+from django.contrib.auth import user_logged_in
+from django.db.models.signals import post_delete, post_save
 from django.dispatch import Signal, receiver
 from django.http import HttpRequest
+
+from deadletters.audit.log import Actor, record, record_refusal
+from deadletters.core.requests import get_client_address
+from deadletters.standalone.accounts import sessions
 
 log = structlog.get_logger(__name__)
 
 EVENTS = {
-    account_signals.user_logged_in: "signed_in",
-    mfa_signals.authentication_failed: "second_factor_failed",
-    mfa_signals.authenticator_added: "second_factor_added",
-    mfa_signals.authenticator_removed: "second_factor_removed",
+    account_signals.user_logged_in: ("signed_in", "account_sign_in"),
+    mfa_signals.authentication_failed: ("second_factor_failed", "account_sign_in_code_failed"),
+    mfa_signals.authenticator_added: ("second_factor_added", "account_factor_added"),
+    mfa_signals.authenticator_removed: ("second_factor_removed", "account_factor_removed"),
+    mfa_signals.authenticator_reset: ("recovery_codes_replaced", "account_codes_replaced"),
 }
+"""The log event and the audit action of each signal."""
 
 
-def set_session_deadline(request: HttpRequest) -> None:
-    """End the session at a fixed time. With Django's default, every write to the session would extend it."""
-    request.session.set_expiry(timedelta(seconds=settings.SESSION_COOKIE_AGE))
-
-
-@receiver(account_signals.user_logged_in)
-def start_session(request: HttpRequest, **_: Any) -> None:
-    set_session_deadline(request)
+@receiver(user_logged_in)
+def start_session(request: HttpRequest, user: Any, **_: Any) -> None:
+    sessions.set_session_deadline(request)
+    sessions.record_activity(request)
+    request.session.setdefault(sessions.FACTOR_VERSION, sessions.get_factor_version(user.pk))
     request.session.clear_expired()  # Saves scheduling `clearsessions`.
 
 
+@receiver([post_save, post_delete], sender=Authenticator)
+def handle_factor_change(instance: Authenticator, created: bool = True, raw: bool = False, **_: Any) -> None:
+    """End the user's other sessions, whether the user, an administrator or a script made the change."""
+    if not created or raw:  # Using a code saves its row too.
+        return
+    if instance.type == Authenticator.Type.TOTP:  # Recovery codes belong to one set-up of the app.
+        Authenticator.objects.filter(user_id=instance.user_id, type=Authenticator.Type.RECOVERY_CODES).delete()
+    sessions.end_other_sessions(instance.user_id, context.request)
+
+
 @receiver(list(EVENTS))
-def log_event(signal: Signal, request: HttpRequest, user: Any, **_: Any) -> None:
-    log.info(EVENTS[signal], username=user.get_username(), ip=get_adapter().get_client_ip(request))
+def record_event(signal: Signal, request: HttpRequest, user: Any, authenticator: Any = None, **_: Any) -> None:
+    event, action = EVENTS[signal]
+    log.info(event, username=user.get_username(), ip=get_client_address(request))
+    actor = Actor(name=user.get_username(), id=str(user.pk))
+    if signal is mfa_signals.authentication_failed:
+        record_refusal(actor=actor, action=action)
+    elif signal is not mfa_signals.authenticator_added or authenticator.type == Authenticator.Type.TOTP:
+        record(actor=actor, action=action)  # The recovery codes that come with the app need no entry of their own.

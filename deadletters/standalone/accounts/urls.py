@@ -22,8 +22,11 @@ urlpatterns = [
         auth_views.PasswordChangeDoneView.as_view(template_name="deadletters/accounts/password_change_done.html"),
         name="password_change_done",
     ),
+    path("2fa/", views.SecondFactorView.as_view(), name="mfa_index"),
     # This page shows the secret, and its QR code is a data URL.
-    path("2fa/totp/activate/", never_cache(csp_update({"img-src": ["data:"]})(activate_totp))),
+    path(
+        "2fa/totp/activate/", never_cache(csp_update({"img-src": ["data:"]})(activate_totp)), name="mfa_activate_totp"
+    ),
     path("2fa/", include("allauth.mfa.urls")),
     path("oidc/cancelled/", RedirectView.as_view(pattern_name="login"), name="socialaccount_login_cancelled"),
     path("oidc/<slug:provider_id>/login/", views.oidc_login, name="openid_connect_login"),

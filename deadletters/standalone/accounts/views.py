@@ -7,11 +7,13 @@ from allauth.account import views as account_views
 from allauth.account.adapter import get_adapter
 from allauth.account.utils import get_next_redirect_url
 from allauth.core import ratelimit
+from allauth.mfa.base import views as mfa_views
 from allauth.socialaccount.adapter import get_adapter as get_oidc_adapter
 from allauth.socialaccount.helpers import render_authentication_error
 from allauth.socialaccount.providers.openid_connect import views as oidc_views
 from django.contrib.auth import views as auth_views
 from django.core.exceptions import PermissionDenied
+from django.db import transaction
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -20,7 +22,8 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_POST
 from requests import RequestException
 
-from deadletters.standalone.accounts.receivers import set_session_deadline
+from deadletters.audit.log import Actor, record
+from deadletters.standalone.accounts.sessions import is_second_factor_required, set_session_deadline
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
 
 log = structlog.get_logger(__name__)
@@ -38,6 +41,11 @@ class LoginView(account_views.LoginView):  # type: ignore[misc]  # allauth is un
         return response
 
 
+class SecondFactorView(mfa_views.IndexView):  # type: ignore[misc]  # allauth is untyped
+    def get_context_data(self, **kwargs: Any) -> dict[str, Any]:
+        return {**super().get_context_data(**kwargs), "is_required": is_second_factor_required(self.request.user)}
+
+
 class PasswordChangeView(auth_views.PasswordChangeView):
     """Throttled, so that a stolen session cannot be used to guess the current password."""
 
@@ -45,6 +53,12 @@ class PasswordChangeView(auth_views.PasswordChangeView):
 
     def post(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         return ratelimit.consume_or_429(request, action="change_password") or super().post(request, *args, **kwargs)
+
+    @transaction.atomic
+    def form_valid(self, form: Any) -> HttpResponse:
+        actor = Actor(name=form.user.get_username(), id=str(form.user.pk))
+        record(actor=actor, action="user_password_changed", after={"name": actor.name})
+        return super().form_valid(form)
 
 
 @never_cache

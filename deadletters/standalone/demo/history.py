@@ -15,6 +15,7 @@ from uuid import UUID, uuid4
 from django.db import connection, transaction
 from django.db.models.functions import Now
 
+from deadletters.audit.log import Actor, record_many
 from deadletters.filters.letters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.groups.refingerprint import update_groups
@@ -25,7 +26,6 @@ from deadletters.models import (
     Generation,
     GroupState,
     Note,
-    OperatorAction,
     RecoveryItem,
     RecoveryPolicy,
     RecoveryRun,
@@ -281,14 +281,8 @@ def _triage(group: FailureGroup, incident: Incident, now: datetime) -> None:
         return
     changes = {"owner": incident.owner} | ({"ticket": incident.ticket} if incident.ticket else {})
     FailureGroup.objects.filter(pk=group.pk).update(**changes)
-    OperatorAction.objects.create(
-        at=triaged_at,
-        actor=incident.owner,
-        action="triage",
-        group_id=group.pk,
-        before=dict.fromkeys(changes),
-        after=changes,
-    )
+    entry = {"at": triaged_at, "group_id": group.pk, "before": dict.fromkeys(changes), "after": changes}
+    record_many([entry], actor=Actor(name=incident.owner), action="triage")
     if incident.note:
         written_at = now - incident.age + incident.duration + timedelta(minutes=10)
         Note.objects.create(group=group, text=incident.note, author=incident.owner, written_at=written_at)
@@ -319,14 +313,9 @@ def _recover(
         **dict.fromkeys(["created_at", "snapshot_at", "starts_at", "started_at"], started_at),
         finished_at=finished_at,
     )
-    OperatorAction.objects.create(
-        at=started_at,
-        actor=run.actor,
-        action="run_start",
-        run_id=run.pk,
-        group_id=group.pk,
-        after={"plan": run.plan, "letters": len(letter_ids)},
-    )
+    after = {"plan": run.plan, "letters": len(letter_ids)}
+    entry = {"at": started_at, "run_id": run.pk, "group_id": group.pk, "after": after}
+    record_many([entry], actor=Actor(name=run.actor), action="run_start")
     letters = DeadLetter.objects.in_bulk(letter_ids)
     items = RecoveryItem.objects.bulk_create(
         RecoveryItem(

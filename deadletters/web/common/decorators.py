@@ -18,6 +18,7 @@ from django.views.decorators.csrf import csrf_exempt, csrf_protect
 from django_htmx.http import HttpResponseClientRedirect
 from django_htmx.middleware import HtmxDetails
 
+from deadletters.audit.log import attribute_to
 from deadletters.conf import conf
 from deadletters.core.exceptions import UnreadableBody
 from deadletters.core.permissions import VIEW
@@ -82,7 +83,8 @@ def require_permission(*permissions: str) -> Callable[[View[P]], View[P]]:
                     # An action needs the view permission too, because its response shows the record.
                     if not (request.user.has_perm(VIEW) and any(map(request.user.has_perm, permissions))):
                         raise PermissionDenied
-                    response = view(request, *args, **kwargs)
+                    with attribute_to(request):
+                        response = view(request, *args, **kwargs)
             except PermissionDenied as exc:
                 return errors.permission_denied(request, exc)
             except Http404:

@@ -100,9 +100,10 @@ document.addEventListener("htmx:beforeRequest", (event) => {
   }
 });
 
-// Polls repeat anyway, so they get a shorter timeout than user actions.
+// Polls repeat anyway, so they get a shorter timeout than user actions. Only user actions count as activity.
 document.addEventListener("htmx:configRequest", (event) => {
   if (isPoll(event.detail.elt)) event.detail.timeout = window.htmx.config.pollTimeout;
+  else if (event.detail.triggeringEvent) event.detail.headers["X-User-Activity"] = "true";
 });
 
 document.addEventListener("htmx:beforeSend", ({ detail }) => {

@@ -50,6 +50,7 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
     host.query(SEND.format(""), [uuid.uuid4(), uuid.uuid4()])
 
     with create_role(host, "Runtime role", "runtime") as (name, password):
+        host.query(read_guide_block("Protect the audit log", "privileges.md").replace("runtime", name))
         host.append("runtime.py", "from mysite.settings import *")
         host.append("runtime.py", f"DATABASES['default'].update(USER={name!r}, PASSWORD={password!r})")
         host.environment["DJANGO_SETTINGS_MODULE"] = "runtime"
@@ -59,6 +60,7 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
         status = host.evaluate("""
             import os
             from django.core.management import call_command
+            from deadletters.audit.erasure import erase_subject
             from deadletters.models import DeadLetter
 
             call_command("migrate")  # With nothing to do, this needs no privileges either.
@@ -69,13 +71,14 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
             call_command("queues", "drain", "all", "--until-empty")
             result = [DeadLetter.objects.get().recovery_status, sign_in().get("/dead-letters/").status_code]
             call_command("dead_letters", "recount")
-            call_command("dead_letters", "purge", letter_id, "--yes", "--comment", "test")
+            call_command("dead_letters", "purge", letter_id, "--yes", "--comment", "for ann")
+            result.append(erase_subject("customer", "ann"))
         """)
         host.query("DROP FUNCTION queues_source_counters")
         repair = host.manage("migrate", check=False)
 
     assert "delivery_log_partitions_missing" in drained.stdout + drained.stderr
-    assert status == [RecoveryStatus.RECOVERED, 200]
+    assert status == [RecoveryStatus.RECOVERED, 200, 1]
     assert "Connect as the role that owns" in repair.stderr
     host.environment["DJANGO_SETTINGS_MODULE"] = "mysite.settings"
     host.run_guide("Maintain the partitions", "privileges.md")

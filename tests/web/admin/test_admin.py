@@ -46,7 +46,8 @@ def test_pages_render_masked_and_escaped(clients, rows, role):
             url = admin_url(model, page, *([] if page == "changelist" else [rows[model]]))
             response = clients[role].get(url)
             content = response.content.decode()
-            assert response.status_code == 200, url
+            is_about_accounts = (model, page) == (SourceLimit, "history")
+            assert response.status_code == (403 if is_about_accounts and role != "Leads" else 200), url
             assert SECRET not in content, url
             assert "<script>alert(1)" not in content, url
 

@@ -25,6 +25,8 @@ URL = "/audit/"
 
 
 def create_action(**fields):
+    """Store an entry as an older version or another program would."""
+    fields = {f"fixed_{name}" if name in ("before", "after", "reason") else name: fields[name] for name in fields}
     return OperatorAction.objects.create(**{"actor": "olga", "action": "note", "at": NOON, **fields})
 
 
@@ -158,11 +160,11 @@ def test_long_values_are_truncated(page):
 @pytest.mark.parametrize(
     "values", [None, [1], {"source": [], "plan": 1, "letters": "x", "state": {}, "muted_until": 1}]
 )
-def test_unexpected_json_shapes_render(page, values):
+def test_unexpected_json_shapes_render(admin_client, values):
     for code in ACTIONS:
         create_action(action=code, before=values, after=values, message_id=uuid4())
 
-    assert len(get_entry_ids(page.get(URL, {"size": 100}))) == len(ACTIONS)
+    assert len(get_entry_ids(admin_client.get(URL, {"size": 100}))) == len(ACTIONS)
 
 
 def test_purged_letter_is_shown_by_id(page):
@@ -215,7 +217,7 @@ def test_query_count_does_not_grow_with_entries(page):
 
 
 @pytest.mark.slow
-def test_filters_use_indexes():
+def test_filters_use_indexes(viewer):
     OperatorAction.objects.bulk_create(
         OperatorAction(actor=f"p{n % 9}", action=f"a{n % 7}", dead_letter_id=uuid4(), at=NOON + timedelta(seconds=n))
         for n in range(4_000)
@@ -230,7 +232,7 @@ def test_filters_use_indexes():
         (AuditFilter(group=str(uuid4())), "deadletters_audit_group"),
         (AuditFilter(q=str(uuid4())), "deadletters_audit_letter"),
     ]:
-        plan = queries._filter_actions(filters, timezone.now()).order_by("-at", "-id")[:51].explain()
+        plan = queries._filter_actions(filters, viewer, timezone.now()).order_by("-at", "-id")[:51].explain()
         assert index in plan
         assert "Seq Scan" not in plan
 

@@ -69,7 +69,8 @@ def test_repeated_request_is_audited_once_an_hour(signed_in, stranger):
         actor="sam",
         actor_id=stranger.pk,
         action="denied",
-        after={"method": "GET", "path": "/letters/"},
+        fixed_after={"method": "GET", "path": "/letters/"},
+        ip_address="127.0.0.1",
     )
     client = signed_in(stranger)
 
@@ -94,7 +95,7 @@ def test_denials_are_limited_per_user(signed_in, stranger):
     ]
 
 
-def test_audit_page_lists_a_denial(signed_in, stranger, page):
+def test_audit_page_lists_a_denial(signed_in, stranger, admin_client):
     signed_in(stranger).get("/runs/")
 
-    assert any("GET /runs/" in row.text for row in select(page.get("/audit/"), "tbody tr"))
+    assert any("GET /runs/" in row.text for row in select(admin_client.get("/audit/"), "tbody tr"))

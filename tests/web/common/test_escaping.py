@@ -45,7 +45,7 @@ def create_hostile_letter(text):
     )
     DeadLetter.objects.filter(pk=letter.pk).update(failure_detail={"detail": {text: text}})
     Note.objects.create(dead_letter=letter, text=text, author=text)
-    OperatorAction.objects.create(actor=text, action=text, dead_letter_id=letter.pk, reason=text)
+    OperatorAction.objects.create(actor=text, action=text, dead_letter_id=letter.pk, fixed_reason=text)
     DeliveryLogEntry.objects.create(
         source="wh_inbox",
         message_id=letter.source_id,

@@ -578,7 +578,7 @@ def test_auth_group_page_of_the_stand_alone_product_links_to_its_limit(admin_cli
 
 def test_limits_are_edited_and_audited_in_the_admin(signed_in, member):
     manager = create_user("max", is_staff=True)
-    manager.user_permissions.add(Permission.objects.get(codename="change_group"))
+    manager.user_permissions.set(Permission.objects.filter(codename__in=["change_group", "view_deadletter"]))
     client, group = signed_in(manager), Group.objects.get(name="Deadletters Operators")
     RemoteSource.objects.create(name="billing")
 

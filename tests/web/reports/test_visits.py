@@ -92,7 +92,7 @@ def test_nothing_is_new_on_the_first_visit(page):
 def test_recent_actions_of_other_users_are_listed(page, operator):
     previous = create_visit(page)
     OperatorAction.objects.create(actor="olga", actor_id=str(operator.pk), action="pause")
-    OperatorAction.objects.create(actor="ann", actor_id="0", action="pause", reason="token=hunter2")
+    OperatorAction.objects.create(actor="ann", actor_id="0", action="pause", fixed_reason="token=hunter2")
     OperatorAction.objects.create(actor="bob", actor_id="0", action="pause", at=previous - timedelta(days=1))
     page.get(OVERVIEW)
 

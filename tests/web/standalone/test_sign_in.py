@@ -15,20 +15,9 @@ from django.utils import timezone
 from deadletters.standalone.environment import get_oidc_apps
 from tests.support.factories import PASSWORD, create_user
 from tests.support.html import get_links, select, select_one
-from tests.support.sign_in import TOTP_SECRET, configure_oidc, enable_totp, get_totp_code
+from tests.support.sign_in import TOTP_SECRET, configure_oidc, enable_totp, get_totp_code, log_in, submit_code
 
 pytestmark = pytest.mark.django_db
-
-
-def log_in(client, password=PASSWORD, username="olga", **extra):
-    """Submit the sign-in form and return True if the client is then signed in."""
-    client.post(reverse("login"), {"login": username, "password": password}, **extra)
-    return get_user(client).is_authenticated
-
-
-def submit_code(client, code):
-    client.post(reverse("mfa_authenticate"), {"code": code})
-    return get_user(client).is_authenticated
 
 
 def get_events(caplog):

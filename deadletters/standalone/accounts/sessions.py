@@ -1,0 +1,118 @@
+"""When a session ends, and what it may do before its user has a required second factor."""
+
+import time
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+from allauth.mfa.utils import is_mfa_enabled
+from django.conf import settings
+from django.contrib import messages
+from django.contrib.auth import logout
+from django.db import DatabaseError
+from django.db.models import F
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import reverse
+from django.utils.translation import gettext as _
+from django_htmx.http import HttpResponseClientRedirect
+
+from deadletters.audit.log import attribute_to
+from deadletters.conf import conf
+from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.standalone.accounts.models import FactorVersion
+from deadletters.web.common.errors import timed_out
+from deadletters.web.common.http import wants_fragment
+
+FACTOR_VERSION = "deadletters_factor_version"
+"""Session key: the user's `FactorVersion` when the sign-in began."""
+ACTIVE_AT = "deadletters_active_at"
+"""Session key: the Unix time of the user's latest request, if idle sessions are ended."""
+
+ENROLMENT_URL_NAMES = {"mfa_index", "mfa_activate_totp", "account_reauthenticate", "logout"}
+
+
+class SessionPolicyMiddleware:
+    """Ends outdated and idle sessions, and keeps a user who must set up a second factor on the pages for that."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: Any) -> HttpResponseBase:
+        request.needs_second_factor = False
+        if settings.SESSION_COOKIE_NAME in request.COOKIES:
+            try:
+                with statement_timeout(conf().page_timeout_seconds):
+                    _check_session(request)
+            except DatabaseError as error:
+                if not is_timeout(error):
+                    raise
+                return timed_out(request)
+        with attribute_to(request):  # For sign-in and the admin pages of other apps.
+            return self.get_response(request)
+
+    def process_view(self, request: Any, *_view: Any) -> HttpResponseBase | None:
+        match = request.resolver_match
+        # The API accepts only tokens, so a session makes no difference to it.
+        if (
+            not request.needs_second_factor
+            or match.view_name in ENROLMENT_URL_NAMES
+            or match.app_name == "deadletters_api"
+        ):
+            return None
+        return HttpResponseClientRedirect(reverse("mfa_index")) if wants_fragment(request) else redirect("mfa_index")
+
+
+def is_second_factor_required(user: Any) -> bool:
+    """Return True if a user may not be without a second factor. Without a password, that is up to the provider."""
+    return bool(settings.REQUIRE_SECOND_FACTOR and user.is_authenticated and user.has_usable_password())
+
+
+def set_session_deadline(request: HttpRequest) -> None:
+    """End the session at a fixed time. With Django's default, every write to the session would extend it."""
+    request.session.set_expiry(timedelta(seconds=settings.SESSION_COOKIE_AGE))
+
+
+def record_activity(request: HttpRequest) -> None:
+    """Restart the idle time."""
+    if settings.IDLE_MINUTES and request.session.get(ACTIVE_AT) != (now := int(time.time())):
+        request.session[ACTIVE_AT] = now
+
+
+def get_factor_version(user_id: int) -> int:
+    """Return the number that a valid session of the user has."""
+    return FactorVersion.objects.filter(pk=user_id).values_list("number", flat=True).first() or 0
+
+
+def end_other_sessions(user_id: int, request: HttpRequest | None) -> None:
+    """End a user's sessions and unfinished sign-ins, except for the session of `request`, which gets a new key."""
+    FactorVersion.objects.get_or_create(pk=user_id)
+    FactorVersion.objects.filter(pk=user_id).update(number=F("number") + 1)
+    if request and request.user.pk == user_id:
+        request.session[FACTOR_VERSION] = get_factor_version(user_id)
+        request.session.cycle_key()
+
+
+def _check_session(request: Any) -> None:
+    if not request.user.is_authenticated:
+        return
+    if message := _explain_expiry(request):
+        logout(request)  # The view then leads to the sign-in page, as for any anonymous request.
+        messages.info(request, message)
+        return
+    if _is_activity(request) or ACTIVE_AT not in request.session:
+        record_activity(request)
+    request.needs_second_factor = is_second_factor_required(request.user) and not is_mfa_enabled(request.user)
+
+
+def _explain_expiry(request: Any) -> str:
+    if request.session.get(FACTOR_VERSION, 0) != get_factor_version(request.user.pk):
+        return _("You were signed out, because your two-factor authentication has changed.")
+    if settings.IDLE_MINUTES and time.time() - request.session.get(ACTIVE_AT, time.time()) > settings.IDLE_MINUTES * 60:
+        return _("You were signed out, because you were inactive.")
+    return ""
+
+
+def _is_activity(request: HttpRequest) -> bool:
+    """An open page polls with htmx, so such a GET counts only if polling.js says that the user caused it."""
+    return request.method == "POST" or not wants_fragment(request) or "X-User-Activity" in request.headers
