@@ -1,6 +1,7 @@
 """The options of a recovery run: canary, window, rate limit and stop rule."""
 
 import math
+import sys
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from datetime import datetime
@@ -98,6 +99,11 @@ class Plan:
         if self.canary == 0 or self.ramp == 0:
             return self.in_flight
         return min(self.canary + int((self.ramp - 1) * succeeded), self.in_flight)
+
+    def get_success_limit(self, failed: int) -> int:
+        """Return a number of successes beyond which neither the window nor the stop rule depends on their number."""
+        to_open_window = self.in_flight / (self.ramp - 1) if self.ramp > 1 else 0
+        return math.ceil(min(max(self.canary, to_open_window, failed / self.stop_share), sys.maxsize / 2)) + 1
 
     def should_stop(self, *, failed: int, completed: int, is_canary: bool) -> bool:
         """Return True if the stop rule applies. A completed canary is judged by its failure rate alone."""

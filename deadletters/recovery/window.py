@@ -32,9 +32,11 @@ class ItemCounts:
     """A run's item counts, cached briefly so that a large run is not recounted for every step.
 
     Attributes:
+        waiting: Unsent items, counted up to the plan's in-flight limit.
         in_flight: Sent items without an outcome, excluding the delayed ones.
         delayed: Sent items whose handler raised `Delay`. They take no place in the window.
-        succeeded: Recovered and redelivered items that were sent since the run's `restarted_at`.
+        succeeded: Recovered and redelivered items that were sent since the run's `restarted_at`, counted up to
+            `Plan.get_success_limit`.
         failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
         overtaken: Overdue items in flight, if an item that was sent later has an outcome.
         extra: Items that may be sent beyond the window. One more is allowed at `next_extra_at`.
@@ -55,20 +57,17 @@ class ItemCounts:
     @classmethod
     def load(cls, run: RecoveryRun, plan: Plan) -> Self:
         items = run.items.order_by()
-        if run.restarted_at:
-            items = items.filter(Q(state__in=[ItemState.WAITING, ItemState.SENT]) | Q(sent_at__gte=run.restarted_at))
-        totals = dict.fromkeys(ItemState.values, 0) | dict(items.values_list("state").annotate(n=Count("*")))
-        failed = sum(totals[state] for state in _FAILED)
-        if totals[ItemState.TIMED_OUT]:
-            failed += items.filter(state=ItemState.TIMED_OUT).exclude(reason=ItemReason.WAIT_ENDED).count()
-        delayed = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False).count()
-        counts = cls(
-            waiting=totals[ItemState.WAITING],
-            in_flight=max(totals[ItemState.SENT] - delayed, 0),
-            delayed=delayed,
-            succeeded=sum(totals[state] for state in _SUCCEEDED),
-            failed=failed,
+        is_counted = Q(sent_at__gte=run.restarted_at) if run.restarted_at else Q()
+        is_failed = Q(state__in=_FAILED) | Q(state=ItemState.TIMED_OUT) & ~Q(reason=ItemReason.WAIT_ENDED)
+        totals = items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT, *_FAILED]).aggregate(
+            in_flight=Count("state", filter=Q(state=ItemState.SENT, delayed_until=None)),
+            delayed=Count("state", filter=Q(state=ItemState.SENT, delayed_until__isnull=False)),
+            failed=Count("state", filter=is_failed & is_counted),
         )
+        # Nearly all items are waiting or have succeeded. Counting them all would slow every step of a large run.
+        succeeded = items.filter(is_counted, state__in=_SUCCEEDED)[: plan.get_success_limit(totals["failed"])]
+        waiting = items.filter(state=ItemState.WAITING)[: plan.in_flight]
+        counts = cls(waiting=waiting.count(), succeeded=succeeded.count(), **totals)
         # These queries can read the whole run. A large run soon reaches its in-flight limit and no longer needs them.
         if counts.waiting and 0 < counts.in_flight < plan.in_flight and counts.get_window(run, plan) < plan.in_flight:
             counts._count_overdue(run)

@@ -215,6 +215,18 @@ def test_item_counts_are_cached_between_steps(shop, other_operator, monkeypatch)
     assert len(loads) == 2
 
 
+def test_items_are_counted_only_as_far_as_the_plan_needs(shop, other_operator):
+    dead_letter_messages(30)
+    plan = Plan(canary=2, in_flight=4)
+    run = RecoveryRun.objects.get(pk=start_run(other_operator, plan=plan))
+    run.items.filter(position__lt=15).update(state="recovered")
+
+    counts = ItemCounts.load(run, plan)
+
+    assert (counts.waiting, counts.succeeded) == (4, plan.get_success_limit(0))
+    assert counts.succeeded < 10
+
+
 def test_another_dispatcher_invalidates_cached_counts(shop, other_operator, monkeypatch):
     dead_letter_messages(6)
     run_id = start_run(other_operator, plan=Plan(canary=0, in_flight=4))

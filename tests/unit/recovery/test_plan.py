@@ -93,3 +93,16 @@ plans = st.builds(
 def test_json_round_trip(plan: Plan) -> None:
     assert Plan.from_json(plan.as_json()) == plan
     assert plan.describe()
+
+
+@pytest.mark.parametrize("failed", [0, 1, 10, 5_000])
+@pytest.mark.parametrize(
+    "plan",
+    [Plan(), Plan(ramp=1), Plan(ramp=1.001), Plan(canary=0), Plan(canary=900, in_flight=3), Plan(stop_share=0.001)],
+)
+def test_successes_beyond_the_limit_change_no_decision(plan, failed):
+    limit = plan.get_success_limit(failed)
+
+    assert limit >= plan.canary
+    assert plan.get_window(limit) == plan.get_window(10**12)
+    assert not plan.should_stop(failed=failed, completed=failed + limit, is_canary=True)
