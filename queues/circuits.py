@@ -8,15 +8,14 @@ import threading
 import time
 from datetime import timedelta
 
-import structlog
-
 from deadletters.common.text import excerpt
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
+from queues.core.logs import get_logger
 from queues.core.redaction import mask_text
 from queues.store.circuits import DestinationStatus, update_circuits
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MAX_ERROR_LENGTH = 500
 

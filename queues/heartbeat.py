@@ -32,7 +32,6 @@ from functools import cache
 from typing import Any
 from uuid import UUID
 
-import structlog
 from celery.signals import worker_init, worker_ready, worker_shutdown
 from celery.worker import state
 from django.db import Error, connection
@@ -41,14 +40,14 @@ from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
 
 from queues.conf import conf
-from queues.core.redaction import mask_text
+from queues.core.logs import get_logger
 from queues.core.registry import registry
 from queues.core.sources import SHORT_NAMES
 from queues.models import ServiceInstance
 from queues.store import workers
 from queues.store.workers import Build, RunningMessage
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 STOP_SECONDS = 5
 """How long a stopping Celery worker waits for the database to record that."""
@@ -92,7 +91,7 @@ class CeleryWorker(threading.Thread):
             try:
                 self.beat()
             except Exception as error:
-                log.warning("heartbeat_failed", error=mask_text(str(error)))
+                log.warning("heartbeat_failed", error=str(error))
             finally:
                 connection.close()  # Pool processes are forked from this one and must not keep the connection open.
         with suppress(Error):

@@ -14,18 +14,18 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 
-import structlog
 from django.db import DEFAULT_DB_ALIAS, Error, connection, connections
 from django.db.models import Case, F, Q, Value, When
 from django.db.models.functions import Now
 
 from queues import schedule, wakeups
 from queues.conf import conf
+from queues.core.logs import get_logger
 from queues.core.redaction import mask_and_truncate
 from queues.drainer.database import create_connection
 from queues.models import DueWork
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 TICK = "tick"
 """The name of the row whose `succeeded_at` shows, to within TICK_PRECISION, when a worker last received a tick."""

@@ -12,7 +12,6 @@ from contextlib import closing
 from datetime import timedelta
 from random import random
 
-import structlog
 from django.db import DataError, IntegrityError, InterfaceError, OperationalError, connection, transaction
 from psycopg.errors import ReadOnlySqlTransaction
 from uuid_utils.compat import uuid7
@@ -25,9 +24,9 @@ from queues.core.backoff import backoff
 from queues.core.classifiers import is_unavailable
 from queues.core.dead_letters import RejectedMessage
 from queues.core.exceptions import InvalidMessage
+from queues.core.logs import get_logger
 from queues.core.messages import MAX_NAME_LENGTH, stream_uuid
 from queues.core.payloads import build_placeholder
-from queues.core.redaction import mask_text
 from queues.core.sources import INBOX
 from queues.inbox import build_row
 from queues.store import messages
@@ -35,7 +34,7 @@ from queues.transports.consumers import BATCH_GAP_SECONDS, open_consumer
 from queues.transports.incoming import IncomingMessage
 from queues.transports.kombu import default_url
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 POLL_SECONDS = 1
 """How often an idle receiver checks whether it should stop."""
@@ -88,8 +87,7 @@ def receive(
                 cap=timedelta(seconds=conf().backoff_max_seconds / 10),
                 spread=random(),  # noqa: S311 - jitter, not cryptography
             ).total_seconds()
-            error = mask_text(str(exc))[:200]
-            log.warning("receive_interrupted", queue=queue, error=error, wait_seconds=round(wait_seconds, 1))
+            log.warning("receive_interrupted", queue=queue, error=str(exc), wait_seconds=round(wait_seconds, 1))
             stop.wait(wait_seconds)
     return totals
 
@@ -176,6 +174,7 @@ def _store_rejected(rejected: Sequence[RejectedMessage]) -> int:
         ]
         messages.insert(rows)
     for message in new_messages:
-        error = mask_text(message.failure.message)
-        log.warning("message_rejected", message_id=str(message.message_id), queue=message.queue, error=error)
+        log.warning(
+            "message_rejected", message_id=str(message.message_id), queue=message.queue, error=message.failure.message
+        )
     return len(new_messages)

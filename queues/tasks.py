@@ -10,7 +10,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import structlog
 from celery import Task, shared_task
 from celery.signals import worker_process_shutdown, worker_ready
 from django.db import OperationalError, connection
@@ -18,7 +17,7 @@ from django.db.models import Exists, Q
 
 from queues import deduplication, heartbeat, hooks, periodic, perspectives, polling, schedule, shutdown, wakeups
 from queues.conf import conf
-from queues.core.redaction import mask_and_truncate
+from queues.core.logs import get_logger
 from queues.core.sources import SOURCES
 from queues.drainer import drain
 from queues.drainer.crash_recovery import recover_crashed_drains
@@ -26,7 +25,7 @@ from queues.models import CounterDelta
 from queues.periodic import Work
 from queues.store import counters, partitions
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 TIME_LIMIT = 7 * 24 * 3600
 """Overrides the project's default task limits. Handlers and periodic work have their own."""
@@ -153,9 +152,7 @@ def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> 
 
 
 def _report_failure(error: Exception) -> None:
-    log.warning(
-        "poll_failed", error=mask_and_truncate(str(error), 200), exc_info=not isinstance(error, OperationalError)
-    )
+    log.warning("poll_failed", error=str(error), exc_info=not isinstance(error, OperationalError))
     if not connection.in_atomic_block:
         connection.close()
 

@@ -13,15 +13,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-import structlog
 from celery import current_app
 from django.db import transaction
 
 from queues.conf import conf
-from queues.core.redaction import mask_text
+from queues.core.logs import get_logger
 from queues.core.sources import SHORT_NAMES
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 DRAIN_TASK = "queues.drain"
 RUN_DUE_TASK = "queues.run_due"
@@ -90,7 +89,7 @@ def _publish(send_task: Callable[..., object], wakeup: Wakeup) -> bool:
             retry=False,
         )
     except Exception as error:  # Each broker client has its own exception classes.
-        log.warning("wakeup_lost", task=wakeup.task, queue=wakeup.queue, error=mask_text(str(error)))
+        log.warning("wakeup_lost", task=wakeup.task, queue=wakeup.queue, error=str(error))
         return False
     return True
 

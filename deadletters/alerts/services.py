@@ -3,7 +3,6 @@
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-import structlog
 from django.db import transaction
 from django.urls import reverse
 from django.utils import translation
@@ -15,11 +14,12 @@ from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
 from deadletters.models import Alert, AlertKind, AlertRule
+from queues.core.logs import get_logger
 from queues.core.redaction import mask_text
 from queues.core.sources import SHORT_NAMES
 from queues.store.controls import database_now
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MAX_SEPARATE = 5
 """If one check of a rule finds more than this, it sends one summary instead of a notification for each."""
@@ -46,7 +46,7 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
                 if rule := AlertRule.objects.select_for_update(skip_locked=True).filter(pk=rule_id).first():
                     notified += _check_rule(rule, send)
         except Exception as error:  # One broken rule must not stop the others.
-            log.error("alert_rule_failed", rule_id=rule_id, error=mask_text(str(error)))
+            log.error("alert_rule_failed", rule_id=rule_id, error=str(error))
             failed += 1
     return notified, failed
 

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from typing import Any
 
-import structlog
 from django.contrib.auth.decorators import login_not_required
 from django.core.exceptions import (
     NON_FIELD_ERRORS,
@@ -23,8 +22,9 @@ from deadletters.core.exceptions import StaleChange, UnreadableBody, error_messa
 from deadletters.core.rights import SourceDenied
 from deadletters.core.timeouts import is_timeout
 from queues.core.json_text import dump_json
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 RETRY_AFTER_SECONDS = 10
 STATE_CONFLICTS = {"wrong_status", "has_warnings", "ended", "not_ready", "not_running", "not_paused", "not_waiting"}

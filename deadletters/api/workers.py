@@ -13,7 +13,6 @@ from functools import wraps
 from http import HTTPStatus
 from typing import Any
 
-import structlog
 from django.contrib.auth.models import AnonymousUser
 from django.core.exceptions import RequestDataTooBig, ValidationError
 from django.db import InterfaceError, OperationalError, transaction
@@ -43,8 +42,9 @@ from deadletters.connectors.remote import batches, claims, tokens
 from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf as queues_conf
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MAX_STATUS_BYTES = 1024 * 1024
 """The limit for claims and heartbeats."""

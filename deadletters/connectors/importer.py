@@ -9,7 +9,6 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
-import structlog
 from django.db import Error, transaction
 from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
@@ -20,10 +19,11 @@ from deadletters.connectors.receipts import find_tokens, store_receipts
 from deadletters.connectors.salvage import store_or_salvage
 from deadletters.connectors.storage import ImportOutcome, lock_imports, record_successes
 from deadletters.models import ConnectorState, DeadLetter
+from queues.core.logs import get_logger
 from queues.core.redaction import mask_and_truncate
 from queues.store.controls import database_now
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 IMPORT_INTERVAL_SECONDS = 10
 LEASE = timedelta(seconds=60)

@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 from uuid import UUID
 
-import structlog
 from django.db import transaction
 
 from deadletters.common.tokens import parse_token
@@ -15,10 +14,11 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryStatus
+from queues.core.logs import get_logger
 from queues.core.sources import OUTBOX
 from queues.store.arrays import uuid_array
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 # "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 _FIND_TOKENS_SQL = """

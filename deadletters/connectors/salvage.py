@@ -4,17 +4,17 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import fields
 
-import structlog
 from django.db import DataError, Error
 
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.storage import StoredMessage, store_messages
+from queues.core.logs import get_logger
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate, mask_tokens
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MAX_BYTES = 256 * 1024 * 1024
 """The most body bytes in one statement. They double on the wire, and PostgreSQL disconnects above 1 GB."""

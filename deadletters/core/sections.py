@@ -5,13 +5,13 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Generic, TypeVar
 
-import structlog
 from django.db import DatabaseError
 
 from deadletters.conf import conf
 from deadletters.core.timeouts import is_timeout, statement_timeout
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 T = TypeVar("T")
 

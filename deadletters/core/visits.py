@@ -2,14 +2,14 @@
 
 from datetime import datetime, timedelta
 
-import structlog
 from django.contrib.sessions.backends.base import SessionBase, UpdateError
 from django.db import DatabaseError
 from django.utils import timezone
 
 from deadletters.models import FailureGroup, GroupState
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 SEEN_AT = "deadletters_seen_at"
 """Session key: the ISO 8601 time of the latest page view."""

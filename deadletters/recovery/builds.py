@@ -14,7 +14,6 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from uuid import UUID
 
-import structlog
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
 from django.db.models import BooleanField, F, Func, Q
@@ -34,10 +33,11 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays
 from queues import heartbeat
 from queues.conf import UNVERSIONED
+from queues.core.logs import get_logger
 from queues.store.controls import database_now
 from queues.store.workers import Build
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 GROUPS_PER_TRANSACTION = 200
 STAGGER_SECONDS = 5.0

@@ -8,7 +8,6 @@ import time
 from datetime import timedelta
 from uuid import UUID
 
-import structlog
 from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import F, Q, QuerySet
@@ -25,9 +24,10 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.snapshot import take_snapshot
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
+from queues.core.logs import get_logger
 from queues.store.controls import database_now
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MAX_ITEMS_PER_STEP = 1_000
 MIN_WAKEUP_SECONDS = 0.5
@@ -75,7 +75,7 @@ def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
         with transaction.atomic():
             progressed = _step(run, cache)
     except Exception as error:  # One broken run must not stop the others. The next task retries it.
-        log.exception("recovery_step_failed", run_id=str(run.pk), error=str(error)[:200])
+        log.exception("recovery_step_failed", run_id=str(run.pk), error=str(error))
         failing_since, progressed = run.failing_since or now, False
         if now - failing_since >= MAX_FAILING_TIME and not run.stop_reason:
             store.set_stop_reason(run.pk, StopReason.DISPATCH_FAILED, error=type(error).__name__)

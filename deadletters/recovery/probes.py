@@ -9,7 +9,6 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
-import structlog
 from django.db.models import Exists, F, OuterRef, Q, Value
 from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
@@ -26,10 +25,11 @@ from deadletters.recovery import patching, store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
+from queues.core.logs import get_logger
 from queues.core.sources import BROKER, INBOX, PERSPECTIVES
 from queues.store.controls import database_now
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MIN_INTERVAL = timedelta(seconds=15)
 MAX_INTERVAL = timedelta(minutes=10)

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
-import structlog
 from django.db import DatabaseError, connection, transaction
 from django.db.models import DurationField, ExpressionWrapper, OuterRef, Q, Subquery
 from django.db.models.functions import Now, Random
@@ -38,9 +37,10 @@ from deadletters.policies.apply import ScanResult
 from deadletters.policies.decisions import Decision, apply_policies, decide
 from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
+from queues.core.logs import get_logger
 from queues.store.controls import database_now
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 SCAN_ROWS = 500
 """Letters per transaction, and therefore the most in a run."""

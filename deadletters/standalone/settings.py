@@ -24,6 +24,7 @@ from deadletters.standalone.environment import (
     get_secret_key,
     is_demo_enabled,
 )
+from queues.core.logs import mask_event
 
 PACKAGE_DIR = Path(__file__).resolve().parent.parent
 BASE_DIR = PACKAGE_DIR.parent
@@ -261,7 +262,7 @@ LOGGING = {
     "formatters": {
         "structlog": {
             "()": structlog.stdlib.ProcessorFormatter,
-            "foreign_pre_chain": LOG_PROCESSORS,
+            "foreign_pre_chain": [*LOG_PROCESSORS, mask_event],
             "processor": structlog.processors.JSONRenderer()
             if env.flag("DEADLETTERS_JSON_LOGS", default=False)
             else structlog.dev.ConsoleRenderer(colors=False),

@@ -8,18 +8,18 @@ from functools import cache, partial
 from pathlib import Path
 from uuid import uuid4
 
-import structlog
 from django.db import Error, connection
 
 from queues import heartbeat
 from queues.conf import conf
+from queues.core.logs import get_logger
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import ClaimJournal
 from queues.drainer.delivery import Delivery, Result
 from queues.drainer.lanes import Lane
 from queues.store.claims import ClaimKind, Lease
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 
 @dataclass(eq=False)
@@ -88,7 +88,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
         if not connection.is_usable():
             raise
         # Loading them separately confines the error to the message that causes it.
-        log.warning("bodies_not_prefetched", queue=lane.queue.name, error=str(error)[:200])
+        log.warning("bodies_not_prefetched", queue=lane.queue.name, error=str(error))
         bodies = {}
 
     get_limits = cache(partial(conf().get_retry_limits, lane.queue.source, lane.handler))

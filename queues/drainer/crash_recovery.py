@@ -10,10 +10,9 @@ from collections.abc import Collection
 from datetime import timedelta
 from pathlib import Path
 
-import structlog
-
 from queues.conf import conf
 from queues.core.exceptions import PublishUnconfirmed, TimeLimitExceeded
+from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind, RetryLimits
 from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
@@ -24,7 +23,7 @@ from queues.store import workers
 from queues.store.bodies import load_bodies
 from queues.store.claims import Lease
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MAX_JOURNAL_AGE_SECONDS = 3600
 """A journal that fails outside an outage is discarded at this age. Its messages are recovered by lease expiry."""

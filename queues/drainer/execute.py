@@ -7,12 +7,12 @@ from contextlib import nullcontext
 from contextvars import copy_context
 from uuid import UUID
 
-import structlog
 from django.db import transaction
 
 from queues.conf import classifiers, conf
 from queues.core import calling
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
+from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import dispatch, record
 from queues.drainer.claim import Job
@@ -20,7 +20,7 @@ from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
 from queues.drainer.delivery import Delivery, Result
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 
 class JobRunner:
@@ -142,7 +142,7 @@ class JobRunner:
                 raise  # The transaction could not be started, so no attempt was made.
             elif len(successes) + len(failures) > 1:
                 # The error cannot be attributed. Each message is retried in a transaction of its own.
-                log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error)[:200])
+                log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error))
                 successes, failures = [], [result.delivery.released() for result in successes + failures]
             elif successes:
                 successes, failures = [], [self.fail(first, error)]

@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-import structlog
 from django.db import Error, connection
 
 from queues import circuits, heartbeat, hooks, perspectives
 from queues.conf import conf
+from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
 from queues.drainer import dispatch, record, watchdog
@@ -30,7 +30,7 @@ from queues.drainer.threads import Threads, get_threads
 from queues.store import claims, counters
 from queues.store.workers import RunningMessage
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 STEP_SECONDS = 0.025
 """The longest wait between two iterations of the loop, and so between two batches of acknowledgements."""
@@ -350,7 +350,7 @@ class ThreadedDrain(Drain):
         """Claim again if the errors have stopped, so that other messages need not wait for a slow handler to finish."""
         if self.error and time.monotonic() >= self.resume_at:
             release_unknown_claims(self.journal_directory, {claim.lease for claim in self.claims})
-            log.warning("drain_resumed", error=str(self.error)[:200])
+            log.warning("drain_resumed", error=str(self.error))
             self.error = None
 
     def schedule(self) -> None:

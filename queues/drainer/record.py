@@ -7,7 +7,6 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import structlog
 from django.db import Error, connection, transaction
 
 from deadletters.common.failures.failure import Failure
@@ -16,13 +15,14 @@ from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
+from queues.core.logs import get_logger
 from queues.core.outcomes import Cause, OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
 from queues.store import claims
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 
 def write(results: Sequence[Result]) -> None:
@@ -163,7 +163,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         except Error as error:
             if not fallbacks or is_connection_error(error):
                 raise
-            log.warning("dead_letter_error_shortened", source=message.source, error=str(error)[:200])
+            log.warning("dead_letter_error_shortened", source=message.source, error=str(error))
             message = replace(message, failure=fallbacks.pop(0), last_reported=None)
     if dead_letter_id is None:
         raise LeaseLost

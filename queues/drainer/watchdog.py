@@ -7,10 +7,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NoReturn
 
-import structlog
-
 from queues import heartbeat
 from queues.conf import conf
+from queues.core.logs import get_logger
 from queues.drainer import dispatch
 from queues.drainer.claim import Claim
 from queues.drainer.crash_journal import State
@@ -18,7 +17,7 @@ from queues.drainer.crash_recovery import recover_journal
 from queues.drainer.delivery import Delivery
 from queues.drainer.threads import get_threads
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 CANCELLATION_SECONDS = 2.0
 """The time that a cancelled async handler gets to clean up before it counts as stuck."""

@@ -6,11 +6,12 @@ Neither operation blocks writers for long. A step that times out waiting for a l
 from collections.abc import Sequence
 from threading import Timer
 
-import structlog
 from django.db import Error as DatabaseError
 from django.db import connection, transaction
 
-log = structlog.get_logger(__name__)
+from queues.core.logs import get_logger
+
+log = get_logger(__name__)
 
 LOCK_TIMEOUT_SECONDS = 3
 MAX_DROPS_PER_CALL = 100
@@ -61,7 +62,7 @@ def drop_expired(days: int) -> int:
                 _detach_concurrently(name)
             _execute_with_lock_timeout(f'DROP TABLE IF EXISTS "{name}"')
         except DatabaseError as error:
-            log.warning("delivery_log_partition_not_dropped", partition=name, error=str(error)[:200])
+            log.warning("delivery_log_partition_not_dropped", partition=name, error=str(error))
         else:
             log.info("delivery_log_partition_dropped", partition=name)
             dropped += 1

@@ -20,8 +20,9 @@ from deadletters.audit.log import Actor, record_refusal
 from deadletters.core import visits
 from deadletters.core.requests import get_client_address
 from deadletters.standalone.accounts import sessions
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 THROTTLED = "too_many_login_attempts"
 

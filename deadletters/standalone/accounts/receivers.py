@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import structlog
 from allauth.account import signals as account_signals
 from allauth.core import context
 from allauth.mfa import signals as mfa_signals
@@ -15,8 +14,9 @@ from django.http import HttpRequest
 from deadletters.audit.log import Actor, record, record_refusal
 from deadletters.core.requests import get_client_address
 from deadletters.standalone.accounts import sessions
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 EVENTS = {
     account_signals.user_logged_in: ("signed_in", "account_sign_in"),

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-import structlog
 from allauth.account import views as account_views
 from allauth.account.adapter import get_adapter
 from allauth.account.utils import get_next_redirect_url
@@ -25,8 +24,9 @@ from requests import RequestException
 from deadletters.audit.log import Actor, record
 from deadletters.standalone.accounts.sessions import is_second_factor_required, set_session_deadline
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 
 class LoginView(account_views.LoginView):  # type: ignore[misc]  # allauth is untyped

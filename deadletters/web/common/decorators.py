@@ -6,7 +6,6 @@ from http import HTTPStatus
 from typing import Concatenate, ParamSpec
 from urllib.parse import urlsplit
 
-import structlog
 from django.contrib.auth.views import redirect_to_login
 from django.core.exceptions import PermissionDenied
 from django.db import DatabaseError
@@ -32,8 +31,9 @@ from deadletters.web.common.http import (
     get_viewer_timezone,
     wants_fragment,
 )
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 P = ParamSpec("P")
 View = Callable[Concatenate[HttpRequest, P], HttpResponseBase]

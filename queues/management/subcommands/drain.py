@@ -6,12 +6,12 @@ from argparse import ArgumentParser
 from collections import Counter
 from typing import Any
 
-import structlog
 from django.core.management.base import BaseCommand
 from django.db import Error, connection
 
 from queues import heartbeat
 from queues.conf import conf
+from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import SHORT_NAMES
 from queues.drainer import drain
@@ -19,7 +19,7 @@ from queues.drainer.threads import close_threads
 from queues.store import partitions
 from queues.transports.kombu import close_all
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 MAX_RECONNECT_SECONDS = 5
@@ -61,7 +61,7 @@ class Command(BaseCommand):
                     if options["until_empty"]:
                         raise
                     connection.close()
-                    log.warning("database_unavailable", retry_seconds=retry_seconds, error=str(error)[:200])
+                    log.warning("database_unavailable", retry_seconds=retry_seconds, error=str(error))
                     stop.wait(retry_seconds)
                     retry_seconds = min(2 * retry_seconds, MAX_RECONNECT_SECONDS)
                     continue

@@ -7,7 +7,6 @@ from itertools import islice
 from random import Random
 from typing import Any
 
-import structlog
 from django.core.management.base import BaseCommand
 from django.db import OperationalError, close_old_connections, transaction
 from kombu.exceptions import OperationalError as BrokerError
@@ -15,8 +14,9 @@ from kombu.exceptions import OperationalError as BrokerError
 from deadletters.standalone.demo.orders import generate_orders
 from deadletters.standalone.demo.tasks import award_loyalty_points
 from queues import send
+from queues.core.logs import get_logger
 
-log = structlog.get_logger(__name__)
+log = get_logger(__name__)
 
 MESSAGES_PER_ORDER = 11
 
@@ -45,10 +45,10 @@ class Command(BaseCommand):
             with transaction.atomic():
                 send("shop.PlaceOrder", order, stream=f"order-{order['order_id']}")
         except OperationalError as exc:
-            log.warning("order_not_placed", error=str(exc)[:200])
+            log.warning("order_not_placed", error=str(exc))
             return
         points = sum(line["quantity"] * line["cents"] for line in order["lines"]) // 100
         try:
             award_loyalty_points.delay(order["order_id"], customer=order["customer"], points=points)
         except BrokerError as exc:
-            log.warning("points_not_awarded", error=str(exc)[:200])
+            log.warning("points_not_awarded", error=str(exc))
