@@ -1,0 +1,162 @@
+"""Plant a secret that the masking rules recognise in everything that a sender controls."""
+
+import gzip
+import json
+import pickle
+import re
+import zlib
+from base64 import b64encode
+from collections.abc import Iterator
+from dataclasses import fields, replace
+from typing import Any
+
+import msgpack
+
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
+from deadletters.connectors import ImportedMessage
+from deadletters.connectors.storage import store_messages
+from deadletters.models import DeadLetter
+from queues import append_event, attribute, detail, handles, projects, publish, send
+from queues.core.payloads import PayloadLimits
+from queues.core.sources import SOURCES
+from queues.perspectives import subscribe
+from queues.testing import drain
+from tests.support.connectors import MemoryConnector, build_message
+from tests.support.factories import create_letter
+from tests.support.protocol import RemoteWorker
+
+MARK = "zq7" * 4
+"""The start of every secret. The rest of a secret says where it was planted."""
+
+# The mark as it is, in hexadecimal, and in Base64 at each of the three alignments. Half of it is already a leak.
+_FORMS = [MARK[:6], MARK.encode().hex(), *(b64encode(MARK[start : start + 9].encode()).decode() for start in range(3))]
+_LEAK = re.compile("|".join(map(re.escape, _FORMS)), re.IGNORECASE)
+
+
+def find_leak(text: str) -> str | None:
+    """Return the text around the first secret, or None."""
+    match = _LEAK.search(text)
+    return match and text[max(match.start() - 100, 0) : match.end() + 50]
+
+
+def build_url(place: str) -> str:
+    """Return a text whose secret is recognised by its format."""
+    return f"amqp://shop:{MARK}{place.replace('_', '')}@broker/"
+
+
+def build_document(place: str) -> dict[str, Any]:
+    """Return JSON with a secret in each position. Only its name marks `pin` and `auth` as secret."""
+    value = f"{MARK}{place}"
+    return {
+        "pin": f"{value}pin",
+        "auth": {"user": [f"{value}auth"]},
+        "link": build_url(f"{place}link"),
+        build_url(f"{place}key"): "a secret in a key",
+        "pairs": [["Authorization", f"{value}pair"], {"value": f"{value}named", "name": "password"}],
+        "embedded": json.dumps({"pin": f"{value}embedded"}),
+        "order": 42,
+    }
+
+
+def build_error(place: str) -> Exception:
+    # The second secret crosses the length at which a stored message is truncated.
+    message = f"{build_url(place)}\n".ljust(DEFAULT_LIMITS.message - 35) + build_url(f"{place}cut")
+    error = attribute(
+        ValueError(message),
+        Subject("api_key", f"{MARK}subject"),
+        Subject("order", build_url("subjectid")),
+        Subject(build_url("subjecttype"), "42"),
+    )
+    error.__cause__ = ConnectionError(build_url("cause"))
+    return detail(error, build_document("detail"))
+
+
+def iter_bodies() -> Iterator[tuple[bytes, str, dict[str, Any]]]:
+    """Yield (body, content type, further fields of the message) for each encoding, and at each limit."""
+    limits, document = PayloadLimits(), build_document("body")
+    text, packed = json.dumps(document).encode(), msgpack.packb(document)
+    for size in (300_000, limits.offload_bytes, 5_000_000):
+        yield json.dumps({**document, "padding": "x " * (size // 2)}).encode(), "application/json", {}
+    yield json.dumps({"a": [0] * 200_000, **document}).encode(), "application/json", {}
+    for depth in (60, limits.max_depth - 3, 5_000):
+        yield b"[" * depth + text + b"]" * depth, "application/json", {}
+    yield json.dumps({**document, "unstorable": "\x00\ud800"}).encode(), "application/json", {}
+    yield text[:-1] + b', "pin": 1}', "application/json", {}
+    yield text[:-5], "application/json", {}
+    yield text.decode().encode("utf-16"), "application/json", {}
+    yield f"<pin>{MARK}xml</pin>".encode(), "application/xml", {}
+    yield gzip.compress(text), "application/gzip", {}
+    yield zlib.compress(text), "application/json", {"headers": {"compression": "application/x-gzip"}}
+    yield packed, "application/x-msgpack", {}
+    yield packed[:-5], "application/x-msgpack", {}
+    yield gzip.compress(packed), "application/msgpack", {}
+    yield pickle.dumps(document), "application/x-python-serialize", {}
+    yield pickle.dumps(document, protocol=0), "application/x-python-serialize", {"decoded": [[], document, {}]}
+
+
+def plant_in_queues() -> None:
+    """Leave a letter and a failed message that awaits a retry in each of our queues."""
+
+    def fail(_message: Any) -> None:
+        raise build_error("handler")
+
+    payload, headers = build_document("payload"), {"pin": f"{MARK}header", build_url("name"): build_url("header")}
+    for attempts in (1, 5):
+        message_type, stream = build_url(f"type{attempts}"), build_url(f"stream{attempts}")
+        handles(message_type, max_attempts=attempts, after_death="hold")(fail)
+        projects(f"totals{attempts}", message_type, max_attempts=attempts)(fail)
+        subscribe()
+        send(message_type, payload, headers=headers, stream=stream)
+        append_event(stream, message_type, payload, headers=headers)
+        publish(message_type, payload, destination=build_url("route"), headers=headers, max_attempts=attempts)
+    send(build_url("nohandler"), {**payload, "padding": "x" * PayloadLimits().offload_bytes})
+    for source in SOURCES:
+        drain(source)
+
+
+def plant_in_imports(connector: MemoryConnector) -> None:
+    """Import a message with a secret in each of its fields, and one for each body."""
+    texts = {field.name: build_url(field.name) for field in fields(ImportedMessage) if field.type in (str, str | None)}
+    failure = Failure(message=build_url("message"), trace=build_url("trace"), detail=build_document("detail"))
+    message = build_message(
+        **texts,
+        body=json.dumps(build_document("body")).encode(),
+        headers={**build_document("headers"), "bytes": f"\xff{MARK}bytes".encode("latin-1")},
+        properties=build_document("properties"),
+        warnings=[build_url("warning")],
+        failure=failure,
+    )
+    others = [
+        build_message(body=body, properties={"content_type": content_type}, **other)
+        for body, content_type, other in iter_bodies()
+    ]
+    store_messages(connector, [message, replace(message, identity="unrecoverable", destination=None), *others])
+
+
+def plant_in_remote_source() -> None:
+    worker = RemoteWorker()
+    worker.beat(
+        name=build_url("worker"),
+        build=build_url("workerbuild"),
+        destinations=[build_url("consumed")],
+        brokers=[build_url("broker")],
+        warnings=[build_url("workerwarning")],
+    )
+    worker.fail(type=build_url("task"), destination=build_url("queue"), error=build_url("remoteerror"))
+
+
+def plant_with_sql() -> None:
+    """Write a letter as another SQL client can, and one with the preview of bytes that earlier versions stored."""
+    document = json.dumps(build_document("sql"))
+    create_letter(
+        payload=document,
+        metadata=document,
+        source_table=build_url("source"),
+        perspective_name=build_url("perspective"),
+        generation=build_url("generation"),
+        error="x" * 270 + build_url("line"),
+        last_reported=build_url("reported"),
+        occurrence_count=2,
+    )
+    old = create_letter(payload=json.dumps({"$deadletters": "stored as 20 raw bytes", "preview": f"\x01{MARK}old"}))
+    DeadLetter.objects.filter(pk=old.pk).update(envelope_raw=f"\x01{MARK}old".encode())
