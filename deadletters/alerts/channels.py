@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 from dataclasses import asdict, dataclass
 from inspect import signature
 from typing import Any, ClassVar
@@ -14,6 +15,40 @@ from queues.transports.base import OutgoingMessage
 DESTINATION_PREFIX = "alert:"
 TIMEOUT_SECONDS = 30
 
+# Chat services have no escape syntax in common, and Apprise passes text to several of them as it is. So each character
+# that could mention, link or format is replaced by one that looks like it.
+_LOOKALIKES = {
+    "@": "\N{FULLWIDTH COMMERCIAL AT}",
+    "#": "\N{FULLWIDTH NUMBER SIGN}",
+    "$": "\N{FULLWIDTH DOLLAR SIGN}",
+    "&": "\N{FULLWIDTH AMPERSAND}",
+    "(": "\N{FULLWIDTH LEFT PARENTHESIS}",
+    "_": "\N{FULLWIDTH LOW LINE}",
+    "\\": "\N{SET MINUS}",
+    "*": "\N{ASTERISK OPERATOR}",
+    "~": "\N{TILDE OPERATOR}",
+    "`": "'",
+    "<": "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}",
+    ">": "\N{SINGLE RIGHT-POINTING ANGLE QUOTATION MARK}",
+    "|": "\N{BROKEN BAR}",
+    ":": "\N{RATIO}",
+    "/": "\N{DIVISION SLASH}",
+}
+_MARKUP = re.compile(
+    r"""
+      [@#$\\*~`<>|]
+    | &(?=\#?\w)                    # an entity
+    | (?<=\])\( | (?<=\][ ])\(      # the target of a link
+    | (?<![^\W_])_ | _(?![^\W_])    # emphasis, unlike the underscore in snake_case
+    | :(?=[^\s\d]|\d+:(?!\d))       # a URL or an emoji
+    | (?<!\S)/(?=\w|/)              # a command in Telegram
+    """,
+    re.VERBOSE,
+)
+_BLOCK_START = re.compile(r"^(?=[ \t+=-]|\d+[.)]|\[.*\]:)", re.MULTILINE)  # a list, heading, code block or reference
+_DOT_IN_HOST = re.compile(r"(?<=\w)[.\u3002\uff0e\uff61](?=[^\W\d]{2}|\d{1,3}\.\d{1,3}\.\d)")
+_WEBHOOK_URL = re.compile(r"(?:json|xml|form)s?://", re.IGNORECASE)
+
 
 class AlertNotSent(Exception):
     """A channel is not configured, or did not accept a notification. The message never contains the channel's URL."""
@@ -21,10 +56,21 @@ class AlertNotSent(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class Notification:
-    """Plain text that has already been masked."""
+    """Plain text that has already been masked, and a link to the dashboard. Only `link` is trusted."""
 
     title: str
     body: str
+    link: str = ""
+
+
+def neutralize(text: str, *, keep_dots: bool = False) -> str:
+    """Return text that reads the same, but cannot mention, link or format in a chat service or an e-mail.
+
+    Most clients turn a bare host name into a link, so its dots are replaced too, unless `keep_dots` is true.
+    """
+    text = _MARKUP.sub(lambda match: _LOOKALIKES[match[0]], "\n".join(text.splitlines()))
+    text = _BLOCK_START.sub("\N{ZERO WIDTH SPACE}", text)
+    return text if keep_dots else _DOT_IN_HOST.sub("\N{ONE DOT LEADER}", text)
 
 
 def is_valid_url(url: str) -> bool:
@@ -59,9 +105,10 @@ def send(channel: str, notification: Notification) -> None:
     if not client.add(url):
         raise AlertNotSent(f"The URL of the channel {channel!r} is not a valid Apprise URL.")
     options: dict[str, Any] = {"timeout": TIMEOUT_SECONDS} if "timeout" in signature(client.notify).parameters else {}
+    keep_dots = bool(_WEBHOOK_URL.match(url))  # A program may look for a message type in the text.
     result = client.notify(
-        title=notification.title,
-        body=notification.body,
+        title=neutralize(notification.title, keep_dots=keep_dots),
+        body=f"{neutralize(notification.body, keep_dots=keep_dots)}\n{notification.link}".strip(),
         body_format=NotifyFormat.TEXT,
         notify_type=NotifyType.FAILURE,
         **options,

@@ -84,12 +84,13 @@ def _build_notifications(rule: AlertRule, findings: Sequence[Finding]) -> list[N
 def build_notification(rule: AlertRule, finding: Finding) -> Notification:
     """Return the masked text of a finding, with its sources and a link to its page."""
     detail = excerpt(mask_text(finding.detail), 1_000)
-    footer = f"{conf().base_url.rstrip('/')}{finding.path}\nRule: {rule.name}"
+    footer = f"Rule: {rule.name}"
     if sources := [SHORT_NAMES.get(table, table) for table in ([rule.source] if rule.source else finding.sources)]:
         footer += f"\nSource: {excerpt(mask_text(', '.join(sources)), 200)}"
     summary = f"[{sources[0]}] {finding.summary}" if rule.source else finding.summary
     title = excerpt(" ".join(mask_text(summary).split()), 200)
-    return Notification(title=title, body=f"{detail}\n\n{footer}".strip())
+    link = f"{conf().base_url.rstrip('/')}{finding.path}"
+    return Notification(title=title, body=f"{detail}\n\n{footer}".strip(), link=link)
 
 
 def send_test(rule: AlertRule) -> None:

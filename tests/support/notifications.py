@@ -26,6 +26,7 @@ def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
                 received.append(body)
             self.send_response(500 if "broken" in self.path else 200)
             self.end_headers()
+            self.wfile.write(b"ok")  # Slack confirms a message with this body.
 
         def log_message(self, *_: Any) -> None:
             pass

@@ -1,0 +1,82 @@
+"""No text in a notification can mention, link or format, in what Apprise sends to each kind of channel."""
+
+import html
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from markdown_it import MarkdownIt
+from requests.adapters import HTTPAdapter
+
+from deadletters.alerts import channels
+from deadletters.alerts.conditions import Finding
+from deadletters.alerts.services import build_notification
+from deadletters.models import AlertRule
+from tests.support.notifications import receive_mail, receive_webhooks
+
+LINK = "https://shop.example/groups/1/?source=billing"
+ATTACKS = [
+    "@everyone", "<@123>", "<!channel>", "<at>bob</at>", "~town-square", "#general", "&#64;here", "[a](//evil)",
+    "https://evil", "www.evil.com", "10.6.6.6", "mailto:a", "<a href=x>", "**bold**", "_italic_", "a__b__", "`code`",
+    "||spoiler||", ":fire:", "/start", "$x$",
+]  # fmt: skip
+BLOCKS = "\n# heading\n- item\n1. item\n> quote\n\n    code\n\n[a]: b\n\ntitle\n===\n"
+CHANNELS = {
+    "discord": f"discord://{'1' * 18}/{'a' * 64}",
+    "discord with Markdown": f"discord://{'1' * 18}/{'a' * 64}?format=markdown",
+    "mattermost": f"mmost://chat.example/{'a' * 26}",
+    "slack": f"slack://T{'A' * 8}/B{'A' * 8}/{'a' * 24}",
+    "teams": f"workflows://teams.example/{'a' * 32}/{'b' * 40}",
+    "telegram": f"tgram://{'1' * 9}:{'a' * 20}/42",
+}
+
+
+def send_attacks(settings, url: str) -> None:
+    settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"team": url}}
+    text = f"KeyError order_id {' '.join(ATTACKS)}"
+    finding = Finding(key="", summary=text, detail=text + BLOCKS, path="/groups/1/?source=billing", sources=[text])
+    channels.send("team", build_notification(AlertRule(name=text), finding))
+
+
+def iter_strings(value: Any) -> Iterator[str]:
+    if isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from iter_strings(item)
+    elif isinstance(value, str) and "KeyError" in value:
+        yield value
+
+
+def assert_is_inert(text: str) -> None:
+    text = html.unescape(re.sub(r"\\(?=\W|_)", "", text))  # Apprise escapes the text for some services.
+    assert [attack for attack in ATTACKS if attack in text] == []
+    assert all(word in text for word in ("KeyError", "order_id", "everyone", LINK))
+
+
+@pytest.mark.parametrize("channel", CHANNELS)
+def test_chat_message_is_inert_and_readable(settings, monkeypatch, channel):
+    send = HTTPAdapter.send
+    with receive_webhooks() as (local_url, received):
+
+        def send_to_local_server(adapter, request, **options):
+            request.url = local_url.replace("json:", "http:")
+            return send(adapter, request, **options | {"proxies": {}})
+
+        monkeypatch.setattr(HTTPAdapter, "send", send_to_local_server)
+        send_attacks(settings, CHANNELS[channel])
+
+    assert_is_inert("\n".join(iter_strings(received)))
+    assert "mention" not in str(received)
+
+
+def test_mail_is_inert_and_readable(settings):
+    with receive_mail() as (url, mails):
+        send_attacks(settings, url)
+
+    assert_is_inert(f"{mails[0]['Subject']} {mails[0].get_body().get_content()}")
+
+
+def test_markdown_finds_nothing_to_format():
+    rendered = MarkdownIt("commonmark").enable("strikethrough").render(channels.neutralize(" ".join(ATTACKS) + BLOCKS))
+
+    assert set(re.findall(r"<(\w+)", rendered)) == {"p"}
