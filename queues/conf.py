@@ -24,8 +24,8 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.masking import mask
 from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
-from queues.core.redaction import normalize_key
 from queues.core.registry import Handler
+from queues.core.secrets.names import normalize_key, split_name
 from queues.core.sources import SHORT_NAMES
 
 PerSourceLimit = int | None | Mapping[str, int | None]
@@ -150,6 +150,8 @@ class QueueSettings:
 
     mask_keys: tuple[str, ...] = ()
     """Field names whose values are masked, in addition to the built-in names such as "password"."""
+    mask_exempt_keys: tuple[str, ...] = ()
+    """Field names that do not make a value secret. The value is still masked if it has the format of a secret."""
     mask_patterns: tuple[str, ...] = ()
     """Regular expressions whose matches are masked in error texts and string values."""
 
@@ -165,7 +167,7 @@ class QueueSettings:
             raise InvalidSetting("GENERATION", self.generation, "a non-empty build name")
         if isinstance(self.hold_outbox_types, str) or not all(isinstance(t, str) for t in self.hold_outbox_types):
             raise InvalidSetting("HOLD_OUTBOX_TYPES", self.hold_outbox_types, "a list of types or patterns")
-        _check_masking(self.mask_keys, self.mask_patterns)
+        _check_masking(self.mask_keys, self.mask_exempt_keys, self.mask_patterns)
         _check_routes(self.routes)
         _check_celery_queues(self.celery_queues)
 
@@ -286,9 +288,14 @@ def _check_celery_queues(names: object) -> None:
         raise InvalidSetting("CELERY_QUEUES", names, expected)
 
 
-def _check_masking(keys: object, patterns: object) -> None:
-    if not isinstance(keys, list | tuple) or not all(isinstance(key, str) and normalize_key(key) for key in keys):
-        raise InvalidSetting("MASK_KEYS", keys, "a list of field names")
+def _check_masking(keys: Any, exempt_keys: Any, patterns: object) -> None:
+    for setting, names in (("MASK_KEYS", keys), ("MASK_EXEMPT_KEYS", exempt_keys)):
+        if not isinstance(names, list | tuple) or not all(
+            isinstance(name, str) and normalize_key(name) and "*" not in name for name in names
+        ):
+            raise InvalidSetting(setting, names, "a list of field names, without wildcards")
+    if {tuple(split_name(key)) for key in keys} & {tuple(split_name(key)) for key in exempt_keys}:
+        raise InvalidSetting("MASK_EXEMPT_KEYS", exempt_keys, "a list of field names that are not in MASK_KEYS")
     try:
         is_valid = isinstance(patterns, list | tuple) and not any(re.search(pattern, "") for pattern in patterns)
     except (re.error, TypeError):

@@ -1,0 +1,223 @@
+"""Find the secrets that can be recognised without a name: by their own format, or by the syntax around them."""
+
+import re
+from base64 import b64decode
+from collections.abc import Iterator
+
+from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
+from queues.core.secrets.values import is_empty, is_known_word, is_plain_word
+
+Span = tuple[int, int]
+
+_ID = "[A-Za-z0-9]"
+_HEX = "[0-9a-f]"
+_URL64 = "[A-Za-z0-9_-]"
+_BASE64 = "[A-Za-z0-9+/=_-]"
+# Many prefixes are also the start of ordinary names, which have neither digits nor capitals.
+_RANDOM = rf"(?=[a-z_-]{{0,30}}+[A-Z0-9]){_URL64}{{20}}"
+
+# Each pattern matches the start of a key, as its vendor publishes it. The rest of the word is masked with it, so a key
+# is still recognised if it is truncated or if the vendor makes it longer. Public identifiers are not listed.
+_VENDOR_KEYS = {
+    # Clouds and hosting
+    "Alibaba Cloud": rf"LTAI{_ID}{{12}}",
+    "AWS": rf"A[KS]IA[A-Z0-9]{{16}} | ABSK{_BASE64}{{40}} | IQoJb3JpZ2lu | FwoGZXIvYXdz | amzn\.mws\.{_HEX}{{8}}",
+    "Azure": rf"[\w~.-]{{3}}\dQ~[\w~.-]{{30}} | {_ID}{{52}}JQQJ9 | [A-Za-z0-9+/]{{76}}(?:\+ASt|ACDb)",
+    "Cloudflare": rf"v1\.0-{_HEX}{{24}}- | cf(?:k|ut|at)_{_ID}{{40}}",
+    "Databricks": rf"dapi{_HEX}{{32}}",
+    "DigitalOcean": rf"do[opr]_v1_{_HEX}{{20}}",
+    "Fly.io": rf"f(?:o1|m1[ar]|m2)_{_BASE64}{{40}}",
+    "Google": rf"AIza{_URL64}{{30}} | GOCSPX-{_RANDOM} | ya29\.{_URL64} | 1//0{_URL64}{{30}} | AAAA{_URL64}{{7}}:APA91",
+    "HashiCorp": rf"hv[sbr]\.{_RANDOM} | {_ID}{{14}}\.atlasv1\. | s\.(?=[a-zA-Z]*+\d){_ID}{{24}}\b",
+    "Heroku, Netlify, Render, Vercel": rf"HRKU-{_RANDOM} | (?:nf[pcou]|rnd|vc[pikar])_{_ID}{{24}}",
+    "Neon, PlanetScale, Supabase": rf"(?:napi|pscale_(?:tkn|pw|oauth)|sbp|sb_secret)_{_RANDOM}",
+    "OpenShift, Pulumi, Tailscale": rf"sha256~{_URL64}{{40}} | pul-{_HEX}{{40}} | tskey-{_RANDOM}",
+    # Code hosts, CI and secret stores
+    "1Password, age, Doppler": r"ops_eyJ | AGE-SECRET-KEY-1 | dp\.(?:pt|st|sa|ct|scim|audit)\.[\w.-]{30}",
+    "Atlassian": rf"AT(?:ATT|CTT|BB){_URL64}{{24}} | BBDC-{_RANDOM}",
+    "Buildkite, CircleCI, SonarQube": rf"(?:bk[a-z]{{2,3}}|sq[apu])_{_HEX}{{40}} | CCI(?:PAT|PRJ)_{_ID}{{20}}",
+    "GitHub": rf"gh[pousr]_{_ID}{{20}} | github_pat_{_RANDOM}",
+    "GitLab": rf"gl(?:pat|ptt|rt|dt|ft|cbt|imt|oas|soat|ffct|agent)-{_URL64}{{20}} | GR1348941{_URL64}{{20}}",
+    "Postman, Sourcegraph": rf"PMAK-{_HEX}{{24}} | sgp_{_RANDOM}",
+    # Package registries
+    "Artifactory": rf"AKCp{_ID}{{40}} | cmVmdGtu{_ID}{{40}}",
+    "Clojars, crates.io, NuGet": rf"CLOJARS_{_ID}{{40}} | cio(?=[a-zA-Z]*+\d){_ID}{{32}}\b | oy2[a-z0-9]{{43}}\b",
+    "Docker, npm, PyPI, RubyGems": rf"dckr_[po]at_{_RANDOM} | (?:npm|rubygems)_{_ID}{{30}} | pypi-Ag{_URL64}{{20}}",
+    # Payments and commerce
+    "Adyen, Braintree": rf"AQE{_BASE64}{{60,300}}-{_BASE64}{{16}} | access_token\$(?:production|sandbox)\$[\w$]{{20}}",
+    "Duffel, EasyPost, Shippo": rf"(?:duffel|shippo)_(?:live|test)_{_RANDOM} | EZ[AT]K{_ID}{{40}}",
+    "Flutterwave, Mercado Pago": r"FLWSECK[_-][\w-]{12} | APP_USR-\d{10}",
+    "PayPal, Plaid": rf"A21AA{_URL64}{{40}} | access-(?:sandbox|development|production)-{_HEX}{{8}}",
+    "Shopify, WooCommerce": rf"shp(?:at|ca|pa|ss)_{_ID}{{30}} | cs_{_HEX}{{40}}",
+    "Square, Meta": rf"sq0(?:atp|csp)-{_URL64}{{20}} | EAA[A-Za-z](?!.{{0,8}}AAAA){_URL64}{{56}}",
+    "Stripe": rf"[sr]k_(?:live|test|prod)_{_ID}{{10}} | whsec_{_BASE64}{{16}} | (?:pi|seti)_{_ID}{{14,40}}_secret_",
+    # Messaging, mail and collaboration
+    "Airtable, Figma, Linear": rf"pat{_ID}{{14}}\.{_HEX}{{40}} | (?:figd|lin_api|lin_oauth)_{_RANDOM}",
+    "Brevo, SendGrid": rf"x(?:key|smtp)sib-{_ID}{{20}} | SG\.{_URL64}{{16,40}}\.{_URL64}{{16}}",
+    "Discord": rf"[MNO]{_URL64}{{22,27}}\.{_URL64}{{6}}\.{_URL64}{{27}}",
+    "Dropbox, HubSpot": rf"sl\.(?:u\.)?{_URL64}{{60}} | pat-[a-z]{{2}}\d-{_HEX}{{8}}",
+    "Mailchimp, Mailgun": rf"{_HEX}{{32}}-(?:us\d|{_HEX}{{8}}-{_HEX}{{8}}\b) | (?<!-)key-[a-z0-9]{{32}}\b",
+    "Mapbox, Notion": rf"sk\.eyJ | (?:ntn|secret)_{_ID}{{40}}",
+    "Resend, MailerSend": rf"re_{_ID}{{8}}_{_ID}{{20}} | mlsn\.{_ID}{{40}}",
+    "Slack": rf"xox[a-z][-.]{_URL64}{{8}} | xoxe\.xox | xapp-\d-",
+    "Telegram": rf"(?:bot)?\d{{6,12}}:(?:AA{_URL64}{{30}}|(?=[a-z0-9_-]*+[A-Z]){_URL64}{{35}}(?![\w-]))",
+    "Twilio, X": rf"SK{_HEX}{{32}} | A{{21}}[A-Za-z0-9]{{8,60}}%[23][A-F][\w%]{{30}}",
+    # AI
+    "Anthropic, OpenAI, and others": rf"sk-{_RANDOM} | sk_{_ID}{{32}}",
+    "Groq, Hugging Face, Replicate": rf"(?:gsk|hf|api_org|r8)_{_ID}{{30}}",
+    "LangSmith, NVIDIA, Pinecone": rf"(?:lsv2_(?:pt|sk)|pcsk)_{_RANDOM} | nvapi-{_RANDOM}",
+    "Perplexity, Tavily, xAI": rf"(?:pplx|tvly(?:-dev|-prod)?|xai)-{_ID}{{30}}",
+    # Monitoring
+    "Dynatrace, New Relic": rf"dt0[cs]\d\d\.[\w.]{{30}} | NR(?:AK|AA|II|IQ|RA)-{_URL64}{{20}} | {_ID}{{36}}NRAL\b",
+    "Grafana": rf"gl(?:c|sa)_{_BASE64}{{30}} | eyJrIjoi{_ID}{{30}}",
+    "PostHog, Sentry": rf"phx_{_ID}{{30}} | sntry[sua]_{_BASE64}{{30}}",
+    # Not vendors
+    "JSON Web Token": rf"eyJ{_URL64}{{8,1000}}+\.(?:{_URL64}{{8}}|\.{_URL64})",
+    "PEM private key in Base64": rf"LS0tLS1CRUdJTi(?:BQUklWQVRF|BSU0EgUFJJVkFU|BFQyBQUklWQVRF|BPUEVOU1NIIFBS){_ID}",
+    "Private key without armour": r"MII[\w+/]{3}IBA(?:AK[CB]|DANBgkq) | b3BlbnNzaC1rZXktdjE",
+}  # fmt: skip
+_VENDOR_KEY = re.compile(
+    rf"""
+    (?: (?<![A-Za-z0-9]) | (?<=\\[nrt]) ) (?= [A-Za-z0-9] [\w.~+/=:$-]{{14}} )
+    (?: {" | ".join(_VENDOR_KEYS.values())} )
+    (?: [\w~+=-] | \.(?=[\w-]) | /(?=[\w+/=-]{{16}}|[\w+/]*+=) )*+
+    """,
+    re.VERBOSE | re.ASCII,
+)
+_CARD_NUMBER = re.compile(
+    r"""
+    (?<![\w.-])
+    (?: (?: 4\d{3} | 5[1-5]\d\d | 2[2-7]\d\d | 35\d\d | 6011 | 6[25]\d\d ) ([ -]?) \d{4} \1 \d{4} \1 \d{4}
+      | 3[47]\d\d ([ -]?) \d{6} \2 \d{5}   # American Express
+    ) (?![\w-])
+    """,
+    re.VERBOSE | re.ASCII,
+)
+_MIN_KEY_LENGTH = 15
+_LONG_WORD = re.compile(rf"[\w.~+/=:$%-]{{{_MIN_KEY_LENGTH},}}+", re.ASCII)
+_KEY_PART = re.compile(r"[^A-Z]*+[A-Z]|(?:[a-z0-9]{0,12}+[^a-z0-9])*+[a-z0-9]{13}")
+_KEYS_WITH_SHORT_PARTS = ("_live_", "_test_", "xox", "access-", "pat-", "amzn.")
+
+_QUOTED = r"""(?: '(?:[^'\n]|'')*+'? | "[^"\n]*+"? )"""
+_NEXT = r"""(?: [ ]++ | ['"],[ ]?['"] )"""  # Between the arguments of a command, as a string or as a list.
+_ARGUMENT = rf"""(?P<secret> {_QUOTED} | [^\s'"-][^\s'"]*+ )"""
+_SEGMENT = r"[\w@.~%=•-]"
+
+
+def _option(command: str, option: str, separator: str = f"{_NEXT}?") -> str:
+    return rf"""\b {command} (?=[\s'"]) [^\n|;]{{0,200}}? (?<=[\s'"]) (?-i: {option} ) {separator} {_ARGUMENT}"""
+
+
+# The group `secret` is masked. A pattern runs only on text that contains its key, in lower case.
+_SYNTAX_PATTERNS = {
+    # Private keys
+    "private key": r"-{4,5}[ ]?BEGIN [ A-Z0-9]{0,40} PRIVATE[ ]KEY (?:[ ]BLOCK)? [ ]?-{4,5} (?P<secret> (?s:.*?) )"
+                   r"(?= -{4,5}[ ]?END | \Z )",
+    "static key": r"-----BEGIN[ ]OpenVPN[ ]Static[ ]key[ ]V1----- (?P<secret> (?s:.*?) ) (?= -----END | \Z )",
+    "private-lines": r"Private-Lines: (?P<secret> (?s:.*?) ) (?= Private-MAC | \Z )",
+    "kty": r"""\{ (?= [^{}]*? ["']kty\\?["'] ) [^{}]*? ["'][dk]\\?["']: (?P<secret> [^{}]*+ )""",  # JSON Web Key
+    # Password hashes, in the formats of crypt(), Django, Werkzeug, PostgreSQL and LDAP
+    "$": r"""(?P<secret> (?: \$ (?: 2[abxy]? | [1567y] | apr1 | argon2(?:id|i|d) | scrypt | pbkdf2[\w-]{0,10} ) \$
+                          | \$[PHS]\$
+                          | (?: pbkdf2[_:]sha\d{1,3} | scrypt | SCRAM-SHA-256 | sha1 | md5 ) [\d:]{0,20} \$ )
+                        [\w./+=$,:-]{20,}+ )""",
+    "django-insecure-": r"""django-insecure- (?P<secret> [^\s'"]++ )""",
+    "sha}": r"\{S?SHA\} (?P<secret> [\w+/=]{20,}+ )",
+    # Credentials in URLs and connection strings
+    "://": r"""
+        :// (?: [^\s:/\[]{0,200}+ : (?= [^\s/]{0,2000}@ | [^\s/…]{1,2000}+ \n?… | (?!\d{1,5}\W*+\Z) [^\s/]++ \Z )
+              | (?= [^\s:/@]{20,}+ @ | [^\s:/@.…]++ \n?… ) )        # A token in the place of the user
+        (?P<secret> [^\s/"]+ (?=@) | [^\s/]+ (?=@) | [^\s/…]++ )    # It may have been truncated before it was stored.
+    """,
+    "@": r"""(?: :// | :\\/\\/ ) [\w.%-]{0,100}+ : (?! \d{1,5}\b ) (?P<secret> [^\s@'"]{1,200}+ ) @ \w""",
+    "@tcp(": r"""(?<![\w.-]) [\w.-]++ : (?P<secret> \S{1,200}? ) @tcp\(""",
+    "jdbc:oracle": r"jdbc:oracle:\w++:\w++/ (?P<secret> [^\s@]{1,200}+ ) @",
+    ":5432:": r"^ [\w.*-]++ :5432: [\w*-]++ : [\w*-]++ : (?P<secret> \S++ )",  # .pgpass
+    # Tokens in the paths of URLs
+    "hooks.": rf"""hooks\. (?: slack\.com | zapier\.com ) \\?/ (?:services|workflows|triggers|commands|hooks) \\?/
+                   (?P<secret> (?:{_SEGMENT}|\\?/)++ )""",
+    "hook": rf"""
+        (?: discord(?:app)?\.com \\?/api (?:\\?/v\d++)? \\?/webhooks \\?/\d++ | office(?:365)?\.com \\?/webhook(?:b2)?
+          | hook\.\w++\.make\.com | /(?:web)?hooks? (?= / (?=[a-z]*+\d) [a-z0-9]{{24,}}+ (?![\w-]) ) )
+        \\?/ (?P<secret> (?:{_SEGMENT}|\\?/)++ )
+    """,
+    "/bot": rf"/bot\d{{5,12}}: (?P<secret> {_SEGMENT}++ )",
+    "/with/key/": rf"/with/key/ (?P<secret> {_SEGMENT}++ )",
+    "hc-ping.com/": rf"hc-ping\.com/ (?P<secret> {_SEGMENT}++ )",
+    "infura.io": rf"infura\.io/v3/ (?P<secret> {_SEGMENT}++ )",
+    "alchemy.com": rf"alchemy\.com/v2/ (?P<secret> {_SEGMENT}++ )",
+    **{
+        word: rf"/ [a-z_-]{{0,10}}? {word} [a-z_-]{{0,10}}+ / (?:[\w-]{{1,12}}/)?"
+              rf"(?=[a-z_-]*+\d) (?P<secret> {_SEGMENT}{{20,}}+ )"
+        for word in ("reset", "magic", "invite", "activate", "verify", "confirm", "token")
+    },
+    # SQL, and other places where a password has no name
+    "identified ": rf"""\b IDENTIFIED \s++ (?: WITH \s++ \S++ \s++ )? (?:BY|AS) \s++ (?: (?:PASSWORD|VALUES) \s++ )?
+                        (?P<secret> {_QUOTED} | (?<=(?-i:BY)\s) [^\s;]++ )""",
+    "password for": rf"\b SET \s++ PASSWORD \s++ FOR \s++ [^\s=]++ \s*+ = \s*+ (?P<secret> {_QUOTED} )",
+    "login ": r"\b machine \s++ \S++ \s++ login \s++ \S++ \s++ password \s++ (?P<secret> \S++ )",  # .netrc
+    "auth plain": r"\b AUTH [ ] PLAIN [ ] (?P<secret> (?-i: (?=[a-z]*+[A-Z0-9]) ) [\w+/=]{12,}+ )",  # SMTP
+    "securestring": rf"SecureString [ ]++ (?:-String[ ]++)? (?P<secret> {_QUOTED} )",  # PowerShell
+    "auth(": rf"\w Auth\( \s*+ {_QUOTED} , \s*+ (?P<secret> {_QUOTED} )",
+    ".login(": rf"\.login\( \s*+ {_QUOTED} , \s*+ (?P<secret> {_QUOTED} )",
+    # Commands whose options do not name the secret
+    "curl": _option("curl", r"(?:-u|-U|--user|--proxy-user)", rf"""(?:{_NEXT}|=)? ['"]? [^\s:'"]{{0,100}}+ :"""),
+    "mysql": _option(r"mysql\w{0,10}", "-p", ""),
+    "mariadb": _option(r"mariadb[\w-]{0,10}", "-p", ""),
+    "mongo": _option(r"mongo(?:sh|dump|restore|export|import)?", "-p", _NEXT),
+    "sshpass": _option("sshpass", "-p"),
+    "login": _option(r"(?:docker|podman|az|oc|cf|registry)['\", ]{1,4}login", "-p", _NEXT),
+    "-cli": _option("(?:redis|valkey)-cli", "-a", _NEXT),
+    "sqlcmd": _option("sqlcmd", "-P"),
+    "ldap": _option("ldap[a-z]{3,6}", "-w", _NEXT),
+    "zip": _option("(?:un)?zip", "-P", _NEXT),
+    "smbclient": _option("smbclient", "-U", rf"{_NEXT}? [^\s%]{{1,100}}+ %"),
+    "sqlplus": rf"\b sqlplus {_NEXT} (?:-\w++ {_NEXT})? \w++ / (?P<secret> [^\s@]++ )",
+    "chpasswd": r"""\b echo [ ]++ ['"]? \w++ : (?P<secret> [^\s'"]{1,200}+ ) ['"]? [ |]++ (?:sudo[ ])? chpasswd""",
+}  # fmt: skip
+_SYNTAX = [
+    (trigger, re.compile(pattern, re.IGNORECASE | re.VERBOSE | re.MULTILINE))
+    for trigger, pattern in _SYNTAX_PATTERNS.items()
+]
+_BEARER = re.compile(
+    r"\b(?P<scheme>bearer)(?:\s++|\+)(?![a-z_]++=[^=\s])(?P<secret>[\w.~+/=|:•-]{6,}+)(?P<prose> [a-z])?", re.IGNORECASE
+)
+_BASIC = re.compile(r"\bbasic\s++•*+(?P<secret>[A-Za-z0-9+/]{6,}+)=*+", re.IGNORECASE)
+
+
+def find_keys(text: str) -> Iterator[Span]:
+    """Yield the offsets of vendors' keys, our own tokens and card numbers."""
+    if len(text) < _MIN_KEY_LENGTH:
+        return
+    for word in _LONG_WORD.finditer(text):
+        # Trying every vendor is slow, so paths, names and UUIDs are ruled out first.
+        if _KEY_PART.match(word[0]) or any(part in word[0] for part in _KEYS_WITH_SHORT_PARTS):
+            for match in _VENDOR_KEY.finditer(text, word.start(), word.end()):
+                yield match.span()
+    if "dlr_" in text or "dls_" in text:
+        for pattern in (TOKEN_PATTERN, SOURCE_TOKEN_PATTERN):
+            yield from (match.span() for match in pattern.finditer(text))
+    for match in _CARD_NUMBER.finditer(text):
+        # The Luhn formula of ISO/IEC 7812-1.
+        digits = [int(digit) for digit in reversed(match[0]) if digit.isdigit()]
+        if (sum(digits[::2]) + sum(sum(divmod(2 * digit, 10)) for digit in digits[1::2])) % 10 == 0:
+            yield match.span()
+
+
+def find_by_syntax(text: str, lowercase: str) -> Iterator[Span]:
+    """Yield the offsets of secrets in armour, URLs, SQL, commands and HTTP authorization."""
+    for trigger, pattern in _SYNTAX:
+        if trigger in lowercase:
+            yield from (match.span("secret") for match in pattern.finditer(text) if not is_empty(match["secret"]))
+    if "bearer" in lowercase:
+        for match in _BEARER.finditer(text):
+            word = match["secret"].rstrip(".:")
+            is_prose = match["prose"] or match["scheme"].islower() or is_known_word(word)
+            if not (is_prose and is_plain_word(word)):
+                yield match.span("secret")
+    if "basic" in lowercase:
+        for match in _BASIC.finditer(text):
+            encoded = match["secret"][:400]
+            decoded = b64decode(encoded[: len(encoded) // 4 * 4]).decode(errors="replace")
+            if ":" in decoded and decoded.isprintable() and "\ufffd" not in decoded[:-1]:
+                yield match.start("secret"), match.end()
