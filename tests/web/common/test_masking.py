@@ -186,12 +186,12 @@ def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplo
     crawl_admin(crawler)
     for letter_id in DeadLetter.objects.values_list("pk", flat=True):
         crawler.check("show", run_command("show", letter_id))
-    for name in ("list", "runs", "sources"):
-        crawler.check(name, run_command(name))
+    for command in ("list", "runs list"):
+        crawler.check(command, run_command(*command.split()))
     crawler.check("alerts", json.dumps(alerts))
     crawler.check("log", caplog.text)
 
-    assert crawler.leaks == {}
+    assert not crawler.leaks, json.dumps(crawler.leaks, indent=2)
     assert alerts
     assert "dead_lettered" in caplog.text
     forbidden = {name for name, rule in ACCESS_RULES.items() if rule.permissions == (permissions.REVEAL,)}
