@@ -128,8 +128,11 @@ def mask_tokens(text: str) -> str:
 
 
 def mask_subject(subject_type: str, subject_id: str) -> str:
-    """Return a subject's id for display. The whole id is masked if the type names a secret, such as "api_key"."""
-    return MASK if is_secret(subject_type) else mask_text(subject_id)
+    """Return a subject's id for display. A subject whose id is changed by this must not be linked or matched.
+
+    The whole id is masked if the type names a secret, such as "api_key", or contains one.
+    """
+    return MASK if is_secret(subject_type) or mask_text(subject_type) != subject_type else mask_text(subject_id)
 
 
 def mask_and_truncate(text: str, limit: int) -> str:
