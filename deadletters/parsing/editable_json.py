@@ -33,7 +33,8 @@ MAX_COPIES = 10
 """How often one mask may be used. Each use stands for a value of any size."""
 
 _NUMBERED_MASK = re.compile(re.escape(MASK) + r"#(\d{1,9})#?")
-_PLAIN_NUMBER = RawJSON("1")
+_STAND_INS = (RawJSON("1"), "word", "x7Kq2mZ9vR4tW8bN3cY6hJ1dF5gL0pSa")
+"""Values that look more and more like a secret. Some names, such as "tokens", do not hide every value."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,7 +45,8 @@ class Secret:
         placeholder: The string shown in the editor.
         value: The original.
         shown: What the walker shows for it. That is a plain string if the sender wrote the mask's characters.
-        stand_in: What represents it in the first check of an edit.
+        stand_in: What represents it in the first check of an edit. For a value that is masked by its position, this is
+            the least suspicious value that would be masked there.
         owner: For a key, a number that identifies its object.
     """
 
@@ -104,15 +106,17 @@ def mask_secrets(document: Any) -> tuple[Any, dict[int, Secret]]:
         number = len(secrets) + 1
         # A second "#" separates the number from digits that follow the mask.
         placeholder = re.sub(rf"{MASK}(?=([\d#])?)", lambda m: f"{MASK}#{number}{'#' if m[1] else ''}", shown)
-        stand_in = _PLAIN_NUMBER if _is_masked_by_position(shown) else value
+        stand_in = _STAND_INS[0] if _is_masked_by_position(shown) else value
         secrets[number] = Secret(placeholder=placeholder, value=value, shown=shown, stand_in=stand_in, owner=owner)
         return placeholder
 
     draft = _replace_masked(document, mask(document), number_mask)
-    if any(secret.stand_in is _PLAIN_NUMBER for secret in secrets.values()):
-        # Some names, such as "tokens", do not hide a number. Their present values are therefore not numbers.
-        for number, _path in list(_find_shown(draft, mask(_fill(draft, secrets, "stand_in")), secrets)):
-            secrets[number] = replace(secrets[number], stand_in=secrets[number].placeholder)
+    for stand_in in (*_STAND_INS[1:], None) if secrets else ():
+        shown = list(_find_shown(draft, mask(_fill(draft, secrets, "stand_in")), secrets))
+        if not shown:
+            break
+        for number, _path in shown:
+            secrets[number] = replace(secrets[number], stand_in=stand_in or secrets[number].value)
     return draft, secrets
 
 

@@ -129,7 +129,7 @@ def get_sendable_items(run: RecoveryRun) -> QuerySet[RecoveryItem]:
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:
     """Lock letters in id order, omitting any that another transaction keeps locked."""
-    fields = ("source_table", "origin", "metadata", "cycle", "row_version")
+    fields = ("source_table", "origin", "cycle", "row_version")
     letters = DeadLetter.objects.filter(pk__in=letter_ids).only(*fields).order_by("pk")
     try:
         with statement_timeout(LOCK_TIMEOUT_SECONDS):

@@ -31,13 +31,14 @@ _MAX_ESCAPE_LEVELS = 10
 _DOCUMENT_COST = 4
 """Each attempt to read JSON inside a string counts as this many further values."""
 _JSON_START = re.compile(r"""\{\s*+" | \[\s*+["{\[] | (?<!\\)"(?=[\[{ ]{0,9}+\\)""", re.VERBOSE)
+_TRUNCATION_MARKER = re.compile(r"… \(truncated, [\d,]+ characters\)\Z")
 _SCIENTIFIC_INTEGER = re.compile(r"\d\.\d{11,18}[eE]\+?1\d")
 
 _BYTES_KEYS = frozenset({"$base64", "$text", "body_base64", "data_base64"})
 """The keys under which `typed_json`, JSON Lines and CloudEvents store bytes or escaped text."""
 _REPR_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
 """Celery's truncated previews of a task's arguments, and the values that say nothing about them."""
-_UNREAD_SIBLINGS = [("name", "password"), ("__type__", "base64"), ("properties", {"body_encoding": "base64"})]
+_UNREAD_SIBLINGS = {"name": "password", "kty": "RSA", "__type__": "base64", "properties": {"body_encoding": "base64"}}
 """The worst that the unread members of an object could say about the others."""
 _REASONS = {
     Gap.TOO_DEEP: "Values that are nested too deeply to be masked are hidden.",
@@ -177,8 +178,9 @@ class _Walker:
         # The rules do not get a key that is too long to examine. Its value is masked instead.
         unread = {pair[0] for key, pair in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
         items = [(key, _unwrap(value)) for key, value in pairs if key not in unread]
-        if unread or (pairs and pairs[-1][1] is Gap.TOO_LARGE):
-            items += _UNREAD_SIBLINGS
+        # `JSONReader` and `to_json_safe` both put this key in the place of the members that they leave out.
+        if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
+            items += _UNREAD_SIBLINGS.items()
         secret_keys = find_secret_keys(items) | _find_opaque_keys(items) | unread
 
         result: dict[Any, Any] = {}
@@ -212,10 +214,11 @@ class _Walker:
     def mask_string(self, text: str, depth: int) -> str:
         """Mask the JSON documents in a text by their structure, and then the text as a whole."""
         parts, copied, index = [], 0, 0
+        is_complete = not _TRUNCATION_MARKER.search(text[-50:])  # It may have been truncated before it was stored.
         while start := _JSON_START.search(text, index):
             if self.escape_level == _MAX_ESCAPE_LEVELS:
                 return self.hide(text, Gap.TOO_DEEP)
-            reader = JSONReader(text, start.start(), max_values=self.values)
+            reader = JSONReader(text, start.start(), max_values=self.values, is_complete=is_complete)
             value, masks = reader.read(), self.masks
             self.values -= reader.values + _DOCUMENT_COST
             self.escape_level += 1
@@ -241,11 +244,12 @@ def _describe(reason: Gap) -> str:
 
 
 def _unwrap(value: Any) -> Any:
-    """Return the text of a name that kombu or `typed_json` has wrapped because it was bytes, or else `value`."""
-    if isinstance(value, dict | JSONObject) and len(value) <= 2:
-        match dict(value):
-            case {"$bytes": str(text)} | {"__type__": "bytes", "__value__": str(text)}:
-                return text
+    """Return a value as the rules expect it: an object as a dict, and a name that was sent as bytes as its text."""
+    if isinstance(value, JSONObject) and len(members := dict(value)) == len(value):
+        value = members
+    match value:
+        case {"$bytes": str(text)} | {"__type__": "bytes", "__value__": str(text)} if len(value) <= 2:
+            return text
     return value
 
 

@@ -37,9 +37,9 @@ def get_first_bytes(dead_letter_id: UUID, length: int, version: int | None = Non
 
 
 def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes]]:
-    """Yield each letter that exists with the start of its payload. Only its source, origin and metadata are loaded."""
+    """Yield each letter that exists with the start of its payload. Only its source and origin are loaded."""
     payload = select_payload(LETTER_PAYLOAD, length)
-    letters: Any = DeadLetter.objects.only("source_table", "origin", "metadata").annotate(payload=payload)
+    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(payload=payload)
     for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
         batch = letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY])
         for letter in batch.order_by("dead_lettered_at"):

@@ -206,7 +206,7 @@ def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> t
 
 def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: int) -> tuple[Any, EncodedPayload]:
     """Return the submitted JSON value, and the payload to store with its secrets restored."""
-    fields = ("source_table", "origin", "metadata", "recovery_status", "row_version")
+    fields = ("source_table", "origin", "recovery_status", "row_version")
     letter = DeadLetter.objects.only(*fields).get(pk=dead_letter_id)
     _check_editable(letter)
     if letter.row_version != row_version:
@@ -239,7 +239,7 @@ def save_version(
     """Store and audit either a new `payload` or a copy of version `restore`. The caller checks the permission."""
     letters = DeadLetter.objects.filter(pk=dead_letter_id)
     fields = ("source_table", "origin", "recovery_status", "row_version", "edited_version", "envelope_bytes")
-    letter = letters.locked().only(*fields, "metadata").get()
+    letter = letters.locked().only(*fields).get()
     _check_editable(letter)
     if letter.row_version != row_version:
         raise StaleChange

@@ -73,7 +73,7 @@ def test_payload_over_64_mib_is_rejected_by_every_sender():
     assert not InboxMessage.objects.exists()
 
 
-def test_pages_do_not_load_an_offloaded_payload():
+def test_pages_load_only_the_start_of_an_offloaded_payload():
     register_failing_handler()
     send(roundtrip.TYPE, {"text": "x" * 10 * MIB})
     letter = drain_until_dead_lettered()
@@ -88,7 +88,8 @@ def test_pages_do_not_load_an_offloaded_payload():
     assert max(sizes) < 100_000
     read = [query["sql"] for query in queries if "envelope_raw" in query["sql"]]
     assert all('"envelope_raw" IS NOT NULL' in sql for sql in read)
-    assert "raw bytes" in responses[0].text
+    assert not any('"envelope_raw", "' in sql for sql in read)  # In a list of selected columns.
+    assert "data-hidden" in responses[0].text
 
 
 # Other SQL clients are not subject to the senders' limits.

@@ -123,7 +123,7 @@ CARD = "4111" + "1" * 12
         f'{{"{CARD}":{{"pin":1}},"4012888888881881":{CARD},"a":1,"a":2}}',
         '{"body":"{ \\"pin\\": 1 }","bytes":{"__type__":"base64","__value__":"AAAA"}}',
         json.dumps([f"{MASK}1", *[MASK] * 10, f"{MASK}#1", {MASK: 1}], ensure_ascii=False, separators=(",", ":")),
-        '{"tokens":["abc"],"long":' + "9" * 5_000 + "}",
+        '{"tokens":["abc"],"key":"Zx81mQp0Lr7TnB42vKe9WcYs","auth":"a1!b2","long":' + "9" * 5_000 + "}",
     ],
     ids=["keys and numbers", "encoded", "the sender's masks", "others"],
 )

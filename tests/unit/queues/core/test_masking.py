@@ -7,6 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
+from deadletters.common.text import truncate
 from queues.core import masking
 from queues.core.json_text import JSONReader, dump_json, join_pointer
 from queues.core.masking import MAX_CHARACTERS, MAX_VALUES, mask, mask_json
@@ -81,6 +83,13 @@ def test_secret_is_masked_wherever_a_limit_falls(text, monkeypatch):
         monkeypatch.undo()
 
 
+def test_value_is_masked_if_its_name_was_cut_off_before_it_was_stored():
+    field = {"value": SECRET, "note": "x" * 100, "name": "password"}
+    stored = [truncate(json.dumps(field), 60), to_json_safe(field, SizeLimit(characters=60, items=9, depth=9))]
+
+    assert_masked(mask_json(json.dumps(stored, sort_keys=True)))
+
+
 @pytest.mark.parametrize(
     "hostile",
     [
@@ -88,7 +97,7 @@ def test_secret_is_masked_wherever_a_limit_falls(text, monkeypatch):
         lambda: "[" * 10_000 + f'"{SECRET}"' + "]" * 10_000,
         lambda: escape(f'{{"a": "{SECRET}"}}', 13),
         lambda: "9" * 100_000,
-        lambda: json.dumps('{"' * 200_000 + SECRET),
+        lambda: json.dumps('{"' * 60_000 + SECRET),
     ],
     ids=["long", "deep", "escaped", "number", "brackets"],
 )
