@@ -34,8 +34,9 @@ _MAX_INTEGER_BITS = 256
 _MAX_KEY_PARTS = 5
 _BINARY = re.compile(r"[\x00-\x08\x0e-\x1a\x1c-\x1f\ud800-\udfff]")
 _NAME = re.compile(rb"[\w.\[\]-]{1,100}")
-_NAME_FIELDS = ("name", "key", "field", "header", "type")
-_VALUE_FIELDS = ("value", "values", "id")
+_NAME_FIELDS = ("name", "key", "field", "header", "type", "parameterkey", "parametername")
+_VALUE_FIELDS = ("value", "values", "id", "parametervalue")
+"""As in the masking rules, which the client does not have."""
 _TEXT_FORMS: dict[type, Callable[[Any], str]] = {
     str: str.__str__,
     datetime: datetime.isoformat,
@@ -153,8 +154,9 @@ def _convert_container(value: Any, limit: int) -> tuple[list[Any] | dict[str, An
             pairs = zip(field_names, tuple.__iter__(value), strict=True)
         elif cls := next((cls for cls in _SEQUENCES if safe_isinstance(value, cls)), None):
             items, rest = list(islice(cls.__iter__(value), limit)), cls.__len__(value) - limit
-            if len(items) == 2 and _may_be_name(items[0]):
-                items[1] = _UNKNOWN_NAME
+            for index, name in enumerate(items[:-1], 1):
+                if _may_be_name(name) and (len(items) == 2 or bytes.startswith(name, b"--")):
+                    items[index] = _UNKNOWN_NAME
             notice = [_Omitted(f"{rest:,} more items")] if rest > 0 else []
             return [*map(_convert_scalar, items), *notice], not notice
         else:

@@ -49,7 +49,7 @@ def decompress(headers: Mapping[str, Any], body: bytes) -> bytes:
             if compression.is_compressed(body):
                 return compression.decompress(body, MAX_DECOMPRESSED_BYTES)
             if (decoder := kombu.compression.get_decoder(method)) is not lzma.decompress:  # It has a second format.
-                return bytes(decoder(body))  # Brotli or Zstandard, if it is installed.
+                return bytes(decoder(body))  # Such as Brotli, if it is installed.
     return body
 
 

@@ -4,6 +4,7 @@ The code that runs in the worker is that of `deadletters.client`. Only the way t
 """
 
 import json
+from base64 import b64encode
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -128,6 +129,8 @@ def _parse(record: Record) -> ImportedMessage | Receipt | str:
     try:
         return parse_record(record if "kind" in record else _upgrade(record))
     except (ValueError, TypeError, KeyError):
+        if isinstance(record.get("body"), str):  # It need not be JSON, so it must not be displayed as a string.
+            record = {**record, "body": {"$base64": b64encode(record["body"].encode(errors="surrogatepass")).decode()}}
         return parse_record(wrap_damaged(record["record_id"], json.dumps(record).encode()))
 
 

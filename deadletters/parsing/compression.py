@@ -4,7 +4,9 @@ import bz2
 import lzma
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 from queues.core.exceptions import PayloadUnreadable
@@ -21,10 +23,13 @@ _DECOMPRESSORS: dict[bytes | tuple[bytes, ...], Callable[[], Any]] = {
     b"BZh": bz2.BZ2Decompressor,
     b"\xfd7zXZ\x00": partial(lzma.LZMADecompressor, memlimit=_MAX_LZMA_MEMORY),
 }
+for _module in ("backports.zstd", "compression.zstd"):  # Python has Zstandard from version 3.14.
+    with suppress(ImportError):
+        _DECOMPRESSORS[b"\x28\xb5\x2f\xfd"] = import_module(_module).ZstdDecompressor
 
 
 def is_compressed(data: bytes) -> bool:
-    """Return True if the data begins like gzip, zlib, bzip2 or xz."""
+    """Return True if the data begins like gzip, zlib, bzip2, xz or, if it is installed, Zstandard."""
     return any(map(data.startswith, _DECOMPRESSORS))
 
 
@@ -36,7 +41,7 @@ def decompress(data: bytes, max_bytes: int) -> bytes:
         decompressor = create_decompressor()
         try:
             content += decompressor.decompress(data, max_bytes + 1 - len(content))
-        except (zlib.error, lzma.LZMAError, OSError):
+        except Exception:  # Each library has its own errors.
             raise PayloadUnreadable("The compressed body is damaged.") from None
         if len(content) > max_bytes:
             raise PayloadUnreadable(f"The decompressed body has more than {max_bytes:,} bytes.")

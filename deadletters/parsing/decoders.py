@@ -41,7 +41,7 @@ _MAX_HEADER_LENGTH = 500
 _ALIASES = {"messagepack": "msgpack", "protobuffer": "protobuf", "google.protobuf": "protobuf"}
 _BASE64_GZIP_MAGIC = b64encode(GZIP_MAGIC)
 _PARAMETER = re.compile(r';\s*+([\w-]++)=("[^"]*+"|[^;]*+)')
-_COMPRESSION_NAME = re.compile("gzip|zlib|deflate|bz|lzma|xz")
+_COMPRESSION_NAME = re.compile("gzip|zlib|deflate|bz|lzma|xz|zst")
 _SINGLE_BYTE_CHARSET = re.compile(r"iso-8859-\d{1,2}|latin-?1|(windows-|cp)125\d")
 _JSON_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _MSGPACK_ARRAYS = {*range(0x90, 0xA0), 0xDC, 0xDD}

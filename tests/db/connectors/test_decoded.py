@@ -17,7 +17,7 @@ from tests.support.connectors import configure_memory_connector, recover_and_dra
 from tests.support.protocol import RemoteWorker
 
 RULES = [{"subject": "order", "id": "kwargs.order_id"}]
-TASK = [[], {"order_id": 42, "note": "private-text"}, {}]
+TASK = [[], {"order_id": 42, "note": "private-text", "pin": "pin-value"}, {}]
 PICKLED = pickle.dumps(TASK, 0)
 
 
@@ -44,20 +44,25 @@ def get_view(letter):
         {"body": PICKLED, "decoded": TASK},
     ],
 )
-def test_subject_rules_read_the_view_and_recovery_sends_the_bytes(memory, lead, fields):
+def test_view_is_masked_and_gives_subjects_and_recovery_sends_the_bytes(memory, lead, client, fields):
     letter = recover_and_drain(memory.add(**fields), lead)
 
+    client.force_login(lead)
+    page = client.get(letter.get_absolute_url()).text
+    assert ("private-text" in page, "pin-value" in page) == (True, False)
     assert letter.subjects.get().id == "42"
     assert memory.redelivered[0].body == fields["body"]
     assert not memory.redelivered[0].properties
 
 
 @pytest.mark.parametrize("content_type", ["application/x-python-serialize", "application/x-broken"])
-def test_undecoded_body_is_stored_only_as_bytes(memory, content_type):
+def test_undecoded_body_is_stored_only_as_bytes(memory, lead, client, content_type):
     letter = memory.add(body=PICKLED, properties={"content_type": content_type})
 
     assert bytes(letter.envelope_raw) == PICKLED
     assert "private-text" not in str({**vars(letter), "envelope_raw": None})
+    client.force_login(lead)
+    assert "private-text" not in client.get(letter.get_absolute_url()).text
 
 
 def test_record_and_line_can_have_a_view(memory):

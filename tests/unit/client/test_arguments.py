@@ -20,6 +20,7 @@ from kombu.serialization import loads
 
 from deadletters.client.capture import describe_decode_error
 from deadletters.common.json_view import WORKER_LIMITS, ViewLimits, build_view
+from queues.core.secrets.text import NAME_FIELDS, VALUE_FIELDS
 
 PRIVATE = "private-text"
 
@@ -107,7 +108,14 @@ def test_a_limit_never_cuts_a_string_or_separates_a_value_from_its_name(limit):
 
 @pytest.mark.parametrize(
     "value",
-    [[b"password", PRIVATE], {"value": PRIVATE, b"name": b"password"}, {object(): PRIVATE}, {"k" * 999: PRIVATE}],
+    [
+        [b"password", PRIVATE],
+        ["psql", b"--password", PRIVATE],
+        *({name: b"pin", value: PRIVATE} for name in NAME_FIELDS for value in VALUE_FIELDS),
+        {"value": PRIVATE, b"name": b"password"},
+        {object(): PRIVATE},
+        {"k" * 999: PRIVATE},
+    ],
 )
 def test_value_is_left_out_with_its_name(value):
     assert PRIVATE not in str(describe(value))
