@@ -83,6 +83,7 @@ nav:
           - how-to/metrics.md
           - how-to/api.md
           - how-to/retention.md
+          - how-to/erase.md
           - how-to/scale.md
           - how-to/backup.md
           - how-to/privileges.md

@@ -60,6 +60,9 @@ class Conf:
     retention_storage: str | None = None
     """The key in STORAGES of the storage for archives. Without one, expired letters are not archived."""
 
+    erasure_keys: Sequence[str] = field(default=(), repr=False)
+    """Keys for the hashes of erased subjects. The first is used for new erasures. The default is SECRET_KEY."""
+
     metrics_token: str = field(default="", repr=False)
     """The bearer token for the metrics endpoint. Without one, only signed-in users can read it."""
 
@@ -77,6 +80,8 @@ class Conf:
             raise InvalidSetting("PROXY_COUNT", self.proxy_count, f"an integer from 0 to {MAX_PROXIES}")
         _check_alert_channels(self.alert_channels, self.base_url)
         _check_retention(self.retention_days, self.retention_storage)
+        if not (isinstance(self.erasure_keys, list | tuple) and all(map(_is_key, self.erasure_keys))):
+            raise InvalidSetting("ERASURE_KEYS", MASK, f"a list of strings of at least {MIN_TOKEN_LENGTH} characters")
         if not isinstance(self.metrics_token, str) or 0 < len(self.metrics_token) < MIN_TOKEN_LENGTH:
             raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
         _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
@@ -155,6 +160,10 @@ def _check_decoders(entries: object) -> None:
         if not re.fullmatch(r"[^\s/;]+/[^\s/;]+", entry.get("content_type", "*/*")):
             expected = "a media type without parameters, such as application/protobuf"
             raise InvalidSetting(f'{name}["content_type"]', entry["content_type"], expected)
+
+
+def _is_key(value: object) -> bool:
+    return isinstance(value, str) and len(value) >= MIN_TOKEN_LENGTH
 
 
 def _is_path(value: object) -> bool:

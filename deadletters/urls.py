@@ -76,6 +76,7 @@ urlpatterns = [
     # Subjects
     path("subjects/", subjects.subject_list, name="subject_list"),
     path("subject/", subjects.subject, name="subject_detail"),
+    path("subject/erase", subjects.erase, name="subject_erase"),
     path("subject/notes", subjects.add_note, name="subject_add_note"),
     # Recovery runs
     path("runs/", runs.run_list, name="run_list"),

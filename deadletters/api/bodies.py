@@ -123,6 +123,15 @@ class NewSubjectNote(NewNote):
     id = serializers.CharField(max_length=MAX_NAME, trim_whitespace=False)
 
 
+class ErasureRequest(ReasonBody):
+    type = serializers.CharField(source="subject_type", max_length=MAX_NAME, trim_whitespace=False)
+    id = serializers.CharField(source="subject_id", max_length=MAX_NAME, trim_whitespace=False)
+    count = serializers.IntegerField(
+        required=False, min_value=0, help_text="The `letters` of the preview. Without it, nothing is erased."
+    )
+    unblock_streams = serializers.BooleanField(required=False, help_text="Also erase letters that block a stream.")
+
+
 class NewRun(ReasonBody):
     """Exactly one of `letters` and `filter` is required."""
 

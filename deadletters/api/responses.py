@@ -21,13 +21,23 @@ from rest_framework.settings import api_settings
 from deadletters.core.exceptions import StaleChange, UnreadableBody, error_message
 from deadletters.core.rights import SourceDenied
 from deadletters.core.timeouts import is_timeout
+from deadletters.erasure import services as erasure
 from queues.core.json_text import dump_json
 from queues.core.logs import get_logger
 
 log = get_logger(__name__)
 
 RETRY_AFTER_SECONDS = 10
-STATE_CONFLICTS = {"wrong_status", "has_warnings", "ended", "not_ready", "not_running", "not_paused", "not_waiting"}
+STATE_CONFLICTS = {
+    "wrong_status",
+    "has_warnings",
+    "ended",
+    "not_ready",
+    "not_running",
+    "not_paused",
+    "not_waiting",
+    *erasure.CONFLICTS,
+}
 """The codes of the services' validation errors that blame the state of a record rather than the request."""
 
 

@@ -226,3 +226,19 @@ class RunItem(Serializer):
     deadline_at = DateTimeField(allow_null=True)
     delayed_until = DateTimeField(allow_null=True)
     ended_at = DateTimeField(allow_null=True)
+
+
+class Kept(Serializer):
+    code = CharField()
+    reason = CharField()
+    count = IntegerField(allow_null=True, help_text="Null if it is unknown.")
+    tables = ListField(child=CharField())
+    letters = ListField(child=UUIDField(), help_text="The first few of the letters.")
+
+
+class Erasure(Serializer):
+    state = ChoiceField(["preview", "running", "finished"])
+    letters = IntegerField(help_text="The letters that will be erased, or have been so far.")
+    remaining_letters = IntegerField(help_text="The subject's letters that will be kept, or are still stored.")
+    copies = DictField(child=IntegerField(), help_text="The erased copies. Empty without the reveal permission.")
+    kept = Kept(many=True)

@@ -18,6 +18,7 @@ endpoints = [
     path("groups/<uuid:group_id>/notes/", views.GroupNotes.as_view(), name="group_notes"),
     path("subjects/", views.SubjectList.as_view(), name="subject_list"),
     path("subjects/notes/", views.SubjectNotes.as_view(), name="subject_notes"),
+    path("subjects/erasure/", views.SubjectErasure.as_view(), name="subject_erasure"),
     path("runs/", views.RunList.as_view(), name="run_list"),
     path("runs/<uuid:run_id>/", views.RunDetail.as_view(), name="run_detail"),
     path("runs/<uuid:run_id>/items/", views.RunItems.as_view(), name="run_items"),

@@ -20,7 +20,8 @@ from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import error_response
 from deadletters.audit import queries as audit_queries
 from deadletters.connectors import jsonlines, reporting
-from deadletters.core.permissions import RECOVER, REPORT, TRIAGE
+from deadletters.core.permissions import PURGE, RECOVER, REPORT, TRIAGE
+from deadletters.erasure import services as erasure
 from deadletters.filters import (
     AuditFilter,
     CursorPage,
@@ -210,6 +211,16 @@ class SubjectNotes(Endpoint):
             subject_type=data["type"], subject_id=data["id"], text=data["text"], user=request.user
         )
         return export_letters.serialize_note(note)
+
+
+class SubjectErasure(Endpoint):
+    @Operation(id="erase_subject", permissions=[PURGE], body=bodies.ErasureRequest, response=shapes.Erasure)
+    def post(self, request: Request, data: JSON) -> JSON:
+        """Preview the erasure of a subject or, with `count`, perform it. Repeat that until `state` is `finished`."""
+        reason = data.pop("reason", "")
+        if "count" not in data:
+            return erasure.preview_erasure(user=request.user, **data).as_json()
+        return erasure.erase_subject(user=request.user, reason=reason, **data).as_json()
 
 
 class RunList(Endpoint):

@@ -36,6 +36,11 @@ ACTIONS = {
     "edit": (gettext_lazy("Edit payload"), gettext_lazy("Edited the payload")),
     "restore": (gettext_lazy("Restore payload"), gettext_lazy("Restored version %(restored)s of the payload")),
     "purge": (gettext_lazy("Purge"), gettext_lazy("Purged the letter")),
+    "erase_start": (gettext_lazy("Start erasure"), gettext_lazy("Began to erase a subject of type %(subject_type)s")),
+    "erase_finish": (
+        gettext_lazy("Finish erasure"),
+        gettext_lazy("Erased %(letters)s letter(s) of a subject, and kept %(kept_letters)s"),
+    ),
     "retention": (gettext_lazy("Retention"), gettext_lazy("Deleted %(letters)s expired letter(s)")),
     "unarchive": (gettext_lazy("Unarchive"), gettext_lazy("Restored the letter from an archive")),
     "import": (gettext_lazy("Import"), gettext_lazy("Started an import from %(source)s")),

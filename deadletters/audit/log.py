@@ -3,7 +3,7 @@
 A service calls `authorize()`, makes its change, and calls `record()` in the same transaction.
 
 An entry can never be changed. Its comment and the text in its values can name a subject, so they are stored apart, as
-an `AuditText`, from which `audit.erasure` can remove the subject's ID.
+an `AuditText`, from which an erasure can remove the subject's ID.
 """
 
 import json

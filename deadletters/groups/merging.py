@@ -176,6 +176,8 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group, muted_for=regrouping.count_until_unmuted(combined))
     regrouping.save_regrouped(combined)
+    rollup.replace_samples([group.pk])
+    group.refresh_from_db()
     rollup.describe_group(group)  # The masking rules may have changed since the snapshot.
 
     in_group = Q()

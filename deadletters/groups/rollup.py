@@ -1,11 +1,14 @@
 """Roll up pending deltas into group and subject counts, and create missing groups. See `sql/counts.sql`."""
 
+from collections.abc import Sequence
 from datetime import timedelta
+from uuid import UUID
 
 from django.db import connection, transaction
+from django.db.models import Exists, OuterRef
 from django.db.models.functions import Now
 
-from deadletters.models import DeadLetter, FailureGroup, GroupHour, GroupState, HourlyTotal, MinuteTotal
+from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupHour, GroupState, HourlyTotal, MinuteTotal
 from deadletters.parsing.fingerprints import MAX_TITLE_LENGTH, SQL_VERSION, compute_fingerprint
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_text
@@ -68,8 +71,17 @@ def describe_group(group: FailureGroup) -> None:
     group.save(update_fields=["title", "pattern", "location", "sample_message"])
 
 
+def replace_samples(group_ids: Sequence[UUID]) -> None:
+    """Replace the text that these groups have copied from purged letters. See `sql/samples.sql`."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT deadletters_replace_samples(%s)", [list(group_ids)])
+
+
 def cleanup() -> None:
-    """Delete expired trend data, and mark groups as ongoing once they are older than `NEW_GROUP_PERIOD`."""
+    """Delete expired trend data, replace the samples that purges missed, and mark older new groups as ongoing."""
+    sample = DeadLetter.objects.filter(pk=OuterRef("sample_letter_id"))
+    outdated = FailureGroup.objects.filter(~Exists(sample), sample_letter_id__isnull=False).values_list("pk", flat=True)
+    replace_samples([*outdated[:DELTA_BATCH_SIZE], *GroupAlias.objects.values_list("group", flat=True).distinct()])
     for model in (GroupHour, HourlyTotal):
         model.objects.filter(hour__lt=Now() - TREND_RETENTION).delete()
     MinuteTotal.objects.filter(minute__lt=Now() - MINUTE_RETENTION).delete()

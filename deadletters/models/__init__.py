@@ -4,6 +4,7 @@ from deadletters.models.activity import AuditText, LegalHold, Note, OperatorActi
 from deadletters.models.alerts import Alert, AlertKind, AlertRule
 from deadletters.models.api import IdempotencyKey, TokenName
 from deadletters.models.connectors import ConnectorState, MessageSuccess
+from deadletters.models.erasure import Erasure
 from deadletters.models.groups import (
     FailureGroup,
     FingerprintSource,
@@ -52,6 +53,7 @@ __all__ = [
     "DeadLetterPayload",
     "DeadLetterSubject",
     "Disposition",
+    "Erasure",
     "ExhaustedAction",
     "FailureGroup",
     "FingerprintSource",

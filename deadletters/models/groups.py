@@ -104,6 +104,8 @@ class FailureGroup(models.Model):
                 fields=["-last_seen_at"],
                 condition=Q(operator_disposition=Disposition.HOLD_INDEFINITELY),
             ),
+            # For replacing the samples of purged letters.
+            models.Index(name="deadletters_groups_sample", fields=["sample_letter_id"]),
             # For groups that the roll-up task has yet to give a title.
             models.Index(name="deadletters_groups_untitled", fields=["group_id"], condition=Q(title="")),
             models.Index(name="deadletters_groups_unindexed", fields=["group_id"], condition=Q(search_text=None)),

@@ -30,6 +30,7 @@ class StopReason(models.TextChoices):
     INVALID_SCOPE = "invalid_scope", _("invalid selection: %(error)s")
     SNAPSHOT_TIMEOUT = "snapshot_timeout", _("selecting the letters took longer than %(seconds)s seconds")
     TOO_MANY_LETTERS = "too_many_letters", _("more than %(limit)s letters match; use a narrower filter")
+    ERASED = "erased", _("stopped automatically: its selection or patch named a subject that was erased")
     NO_MATCHES = "no_matches", _("no letters match")
 
 

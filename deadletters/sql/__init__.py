@@ -19,6 +19,7 @@ FILES = [
     "letters.sql",
     "fingerprints.sql",
     "builds.sql",
+    "samples.sql",
     "counts.sql",
     "policies.sql",
     "move.sql",

@@ -7,6 +7,7 @@ CREATE FUNCTION deadletters_archive_letters(p_dead_letters uuid[], p_version int
 RETURNS TABLE (dead_letter_id uuid, line text) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT l.dead_letter_id, jsonb_build_object(
            'version', p_version,
+           'archived_at', statement_timestamp(),
            'wh_dead_letters', jsonb_build_array(to_jsonb(l)),
            'deadletters_occurrences', ARRAY(
                SELECT to_jsonb(o) FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
@@ -23,6 +24,20 @@ RETURNS TABLE (dead_letter_id uuid, line text) LANGUAGE sql STABLE SET jit = off
                 WHERE s.dead_letter_id = l.dead_letter_id))::text
       FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (p_dead_letters)
+$$;
+
+-- Returns what decides whether an erasure covers the letter of an archive line: its source, the time of archiving, the id
+-- of its last occurrence, and the types and ids of the subjects of all its failures. Locks: none.
+CREATE FUNCTION deadletters_describe_archived(
+    p_line jsonb, OUT source text, OUT archived_at timestamptz, OUT occurrence_id bigint, OUT types text[], OUT ids text[]
+) LANGUAGE sql STABLE AS $$
+    SELECT p_line #>> '{wh_dead_letters,0,source_table}', (p_line ->> 'archived_at')::timestamptz,
+           (SELECT coalesce(max(o::bigint), 0) FROM jsonb_path_query(p_line, '$.deadletters_occurrences[*].id') o),
+           array_agg(s.type), array_agg(s.id)
+      FROM (SELECT s ->> 'type' AS type, s ->> 'id' AS id FROM jsonb_path_query(p_line, '$.deadletters_subjects[*]') s
+            UNION
+            SELECT s ->> 'type', s ->> 'id'
+              FROM jsonb_path_query(p_line, '$.deadletters_occurrences[*].failure_detail.subjects[*]') s) s
 $$;
 
 -- Inserts one archived row. Keys that are not columns are ignored, and columns without a value get their default.

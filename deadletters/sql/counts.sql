@@ -275,7 +275,27 @@ BEGIN
      WHERE g.group_id = s.group_id;
 
     PERFORM deadletters_mark_regressed_sources(v_fingerprints);
+    PERFORM deadletters_replace_samples(ARRAY(
+        SELECT f.group_id FROM jsonb_to_recordset(v_fingerprints) AS e(fingerprint varchar, version smallint)
+          JOIN deadletters_group_fingerprints f USING (fingerprint, version)));
     RETURN coalesce(v_applied, 0);
+END $$;
+
+-- Delete the counts and deltas of those of p_keys that have no letters, because these rows contain the subject's id.
+-- One statement sees the letters and their deltas at the same time, so the deleted rows add up to zero.
+--
+-- Locks: the advisory lock of the roll-up, then the counts. It does nothing if a roll-up is in progress.
+CREATE FUNCTION deadletters_forget_subjects(p_keys uuid[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF cardinality(p_keys) > 0 AND pg_try_advisory_xact_lock(hashtext('deadletters_roll_up_subjects')) THEN
+        WITH unused AS MATERIALIZED (
+            SELECT array_agg(k.key) AS keys FROM unnest(p_keys) AS k(key)
+             WHERE NOT EXISTS (SELECT FROM deadletters_subjects s WHERE s.subject_key = k.key OFFSET 0)
+        ), deltas AS (
+            DELETE FROM deadletters_subject_deltas d WHERE d.subject_key IN (SELECT unnest(keys) FROM unused)
+        )
+        DELETE FROM deadletters_subject_counts c WHERE c.subject_key = ANY ((SELECT keys FROM unused)::uuid[]);
+    END IF;
 END $$;
 
 -- Apply up to p_limit deltas to the subject counts.
@@ -285,6 +305,7 @@ END $$;
 CREATE FUNCTION deadletters_roll_up_subjects(p_limit integer) RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_applied integer;
+    v_emptied uuid[];
 BEGIN
     IF NOT pg_try_advisory_xact_lock(hashtext('deadletters_roll_up_subjects')) THEN
         RETURN 0;
@@ -300,8 +321,10 @@ BEGIN
           FROM deltas GROUP BY 1, 2 HAVING sum(n) <> 0 ORDER BY 1, 2
         ON CONFLICT (subject_key, recovery_status)
         DO UPDATE SET n = c.n + excluded.n, last_seen_at = greatest(c.last_seen_at, excluded.last_seen_at)
+        RETURNING c.subject_key, c.n
     )
-    SELECT count(*) INTO v_applied FROM deltas;
+    SELECT count(*), ARRAY(SELECT subject_key FROM update_counts WHERE n = 0) INTO v_applied, v_emptied FROM deltas;
+    PERFORM deadletters_forget_subjects(v_emptied);
     RETURN v_applied;
 END $$;
 

@@ -20,6 +20,11 @@ CREATE FUNCTION deadletters_subject_key(p_type text, p_id text) RETURNS uuid LAN
     SELECT md5(length(p_type)::text || ':' || p_type || ':' || p_id)::uuid
 $$;
 
+-- Returns the types under which a failure_detail names a subject with the id p_id.
+CREATE FUNCTION deadletters_subject_types(p_detail jsonb, p_id text) RETURNS text[] LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT ARRAY(SELECT s ->> 'type' FROM jsonb_path_query(p_detail, '$.subjects[*]') s WHERE s ->> 'id' = p_id)
+$$;
+
 -- Keeps the audit log append-only. TRUNCATE is allowed only as part of wiping the whole application, which Django's
 -- `flush` and TransactionTestCase do in one statement. The table's owner can still disable these triggers.
 CREATE FUNCTION deadletters_audit_append_only() RETURNS trigger LANGUAGE plpgsql AS $$

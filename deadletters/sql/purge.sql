@@ -13,14 +13,15 @@ CREATE VIEW deadletters_legally_held AS
      WHERE h.lifted_at IS NULL;
 
 -- Permanently deletes letters with their occurrences, subjects, payload versions and notes. The notes on a subject are
--- deleted with its last letter. Audit entries are kept, and deduplication records expire on their own schedule.
+-- deleted with its last letter, as are its counts, and a group that took its sample from a purged letter gets another.
+-- Audit entries are kept, and deduplication records expire on their own schedule.
 --
 -- Arguments: p_dead_letters are the letter ids. With p_unblock_streams, a letter that blocks a stream is purged and the
 --   stream is unblocked; otherwise that letter is skipped.
 -- Returns: one row per id. The outcome is 'purged', or the reason for skipping the letter: 'recovering', 'legal_hold'
 --   (on the letter, its group or one of its subjects), 'blocks_stream' or 'gone'.
 -- Locks, in order: deadletters_legal_holds (so that no hold is added meanwhile), the letters by id, their streams,
---   their dependent rows, the notes on their subjects by id.
+--   their dependent rows, the notes on their subjects by id, the counts of those subjects, and groups without waiting.
 CREATE FUNCTION deadletters_purge(
     p_dead_letters uuid[], p_unblock_streams boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (dead_letter_id uuid, outcome text) LANGUAGE plpgsql AS $$
@@ -76,5 +77,11 @@ BEGIN
     DELETE FROM deadletters_notes n
      WHERE n.subject_key = ANY (v_subject_keys)
        AND NOT EXISTS (SELECT FROM deadletters_subjects s WHERE s.subject_key = n.subject_key);
+    PERFORM deadletters_forget_subjects(v_subject_keys);
+    PERFORM deadletters_replace_samples(ARRAY(
+        SELECT g.group_id FROM deadletters_failure_groups g WHERE g.sample_letter_id = ANY (v_purged)
+        UNION
+        SELECT a.group_id FROM deadletters_group_aliases a
+         WHERE ((a.snapshot ->> 'group')::jsonb #>> '{0,fields,sample_letter_id}')::uuid = ANY (v_purged)));
     RETURN QUERY SELECT o.key::uuid, o.value FROM jsonb_each_text(coalesce(v_outcomes, '{}')) AS o;
 END $$;

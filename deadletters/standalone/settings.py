@@ -224,6 +224,7 @@ DEADLETTERS: dict[str, Any] = {
         for status, _, days in (period.partition("=") for period in env.comma_list("DEADLETTERS_RETENTION_DAYS", []))
     },
     "RETENTION_STORAGE": "archive" if ARCHIVE_DIR else None,
+    "ERASURE_KEYS": env.text("DEADLETTERS_ERASURE_KEYS").split(),
     "ALERT_CHANNELS": dict(pair.partition("=")[::2] for pair in env.text("DEADLETTERS_ALERT_CHANNELS").split()),
     "BASE_URL": env.text("DEADLETTERS_BASE_URL"),
     "METRICS_TOKEN": env.text("DEADLETTERS_METRICS_TOKEN"),

@@ -18,12 +18,15 @@ from django.shortcuts import redirect, render
 from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext as _
-from django.views.decorators.http import require_POST, require_safe
+from django.utils.translation import gettext_lazy
+from django.views.decorators.http import require_http_methods, require_POST, require_safe
 from django_htmx.http import push_url
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
+from deadletters.core.fields import ReasonField
 from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
+from deadletters.erasure import services as erasure
 from deadletters.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.letters import services
 from deadletters.letters.queries import counts
@@ -34,6 +37,7 @@ from deadletters.reports import subject_detail, subjects
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
 from queues.core.redaction import mask_subject
@@ -46,6 +50,16 @@ class SubjectParams(forms.Form):
 
     type = forms.CharField(max_length=MAX_NAME_LENGTH, strip=False)
     id = forms.CharField(max_length=MAX_NAME_LENGTH, strip=False, required=False)
+
+
+class EraseForm(ActionForm):
+    """Confirms an erasure. `count` is the number of letters that the preview showed."""
+
+    count = forms.IntegerField(widget=forms.HiddenInput, min_value=0)
+    unblock_streams = forms.BooleanField(
+        label=gettext_lazy("Also erase the letters that block a stream, and unblock it"), required=False
+    )
+    reason = ReasonField(required=True, help_text=gettext_lazy("Recorded in the audit log, without the subject's ID."))
 
 
 @require_permission(permissions.VIEW)
@@ -100,6 +114,43 @@ def add_note(request: HttpRequest) -> HttpResponse:
     return redirect(_build_url("subject_detail", subject_type, subject_id))
 
 
+@require_permission(permissions.PURGE)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params("type", "id")
+def erase(request: HttpRequest) -> HttpResponse:
+    """Preview the erasure of a subject, or start or continue it. Returns 409 if the preview is outdated."""
+    subject_type, subject_id = _get_subject_or_404(request)
+    subject = {"subject_type": subject_type, "subject_id": subject_id}
+    form = EraseForm(request.POST if request.method == "POST" else None)
+    context = {
+        **subject,
+        "form": form,
+        "subject_url": _build_url("subject_detail", **subject),
+        "erase_url": _build_url("subject_erase", **subject),
+    }
+    template, conflict = "deadletters/subjects/erase.html", ""
+    if form.is_valid():
+        try:
+            report = erasure.erase_subject(user=request.user, **subject, **form.cleaned_data)
+        except ValidationError as exc:
+            conflict = error_message(exc)
+        else:
+            return render(request, template, {**context, "report": report})
+    try:
+        report = erasure.preview_erasure(user=request.user, **subject)
+    except ValidationError as exc:
+        status = HTTPStatus.CONFLICT if form.is_bound else HTTPStatus.OK
+        return render(request, template, {**context, "obstacle": error_message(exc)}, status=status)
+
+    blocking = sum(kept.count or 0 for kept in report.kept if kept.code == "blocks_stream")
+    if not blocking:
+        del form.fields["unblock_streams"]
+    form.initial["count"] = report.letters + blocking
+    if conflict:
+        form.add_conflict(message=conflict, count=form.initial["count"])
+    return render(request, template, {**context, "report": report}, status=form.status_code)
+
+
 def _get_subject_or_404(request: HttpRequest) -> tuple[str, str]:
     params = SubjectParams(request.GET)
     if not params.is_valid():
@@ -120,11 +171,15 @@ def _get_context(
     filters = _get_letter_filter(subject_type, subject_id)
     notes = _get_notes_context(request, subject_type, subject_id)
     key = notes["note_key"]
+    can_erase = request.user.has_perm(permissions.PURGE) and not explain_selection_refusal(
+        request.user, permissions.PURGE, select_subject_letters(key)
+    )
     return {
         **notes,
         "subject_type": subject_type,
         "subject_id": subject_id,
         "subject_url": _build_url("subject_detail", subject_type, subject_id),
+        "erase_url": _build_url("subject_erase", subject_type, subject_id) if can_erase else "",
         "by_status": by_status,
         "total": total,
         "open_count": _count_permitted(request, permissions.TRIAGE, key, by_status).get(RecoveryStatus.PENDING, 0),

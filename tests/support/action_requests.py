@@ -127,6 +127,7 @@ REQUEST_BUILDERS = {
     "payload_edit": edit_request,
     "payload_restore": restore_request,
     "letter_purge": letter_request("letter_purge", reason="erasure request"),
+    "subject_erase": lambda _page, _letter: (get_url("subject_erase"), {"count": "1", "reason": "request"}),
     "bulk_apply": bulk_request,
     "group_triage": group_request("group_triage", action="assign", owner="vera"),
     "group_add_note": group_request("group_add_note", text="called the bank"),
@@ -152,7 +153,7 @@ REQUEST_BUILDERS = {
 }
 
 
-DOWNLOADS = {"payload_download", "letter_reveal", "source_add", "source_rotate"}
+DOWNLOADS = {"payload_download", "letter_reveal", "source_add", "source_rotate", "subject_erase"}
 """Actions that return data instead of redirecting."""
 
 

@@ -17,7 +17,7 @@ from tests.support.rows import insert_row
 SECRET = "the secret of the letter"
 """A marker in the sample rows' errors and reasons, used to detect leaks to unauthorized users."""
 
-REQUIRED_QUERIES = {"subject_detail": "?type=order&id=42", "subject_add_note": "?type=order&id=42"}
+REQUIRED_QUERIES = dict.fromkeys(("subject_detail", "subject_add_note", "subject_erase"), "?type=order&id=42")
 
 
 def get_patterns() -> dict[str, URLPattern]:

@@ -29,11 +29,14 @@ from deadletters.core import permissions
 from deadletters.core.db import fetch_all
 from deadletters.core.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
 from deadletters.filters import STATUSES
+from deadletters.letters import erased
+from deadletters.letters.services.purge import IS_LEGALLY_HELD
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
     DeadLetterSubject,
     Disposition,
+    Erasure,
     Note,
     Occurrence,
     OperatorAction,
@@ -57,12 +60,6 @@ A new column needs no new version if it is nullable or has a default. Lines with
 """
 ARCHIVE_VERSION = max(COLUMN_CHANGES)
 
-# OFFSET forces a lookup by key. As a join, the view may be read in full for each letter.
-_IS_LEGALLY_HELD = RawSQL(
-    "EXISTS (SELECT FROM deadletters_legally_held h WHERE h.dead_letter_id = wh_dead_letters.dead_letter_id OFFSET 0)",
-    [],
-    output_field=BooleanField(),
-)
 _IS_GROUP_HELD = RawSQL(
     "(SELECT holding_group FROM deadletters_get_restriction(wh_dead_letters.dead_letter_id, now())) IS NOT NULL",
     [],
@@ -87,7 +84,7 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
             .filter(recovery_status=STATUSES[status], dead_lettered_at__lt=cutoff, closed_at__lt=cutoff)
             .exclude(operator_disposition=Disposition.HOLD_INDEFINITELY)
             .exclude(Exists(restored))
-            .exclude(_IS_LEGALLY_HELD)
+            .exclude(IS_LEGALLY_HELD)
         )
         if STATUSES[status] == RecoveryStatus.PERMANENTLY_FAILED:
             # A policy may have given up a letter just before its group was held.
@@ -149,14 +146,18 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     """Restore the letters of an archive, with their history. Letters whose message already has a letter are skipped.
 
     Returns:
-        The numbers of letters under the keys "restored" and "skipped".
+        The numbers of letters under the keys "restored" and "skipped", and under "erased" if any were left out because
+        their subject has been erased.
 
     Raises:
         PermissionDenied: The user may not purge, which is also the permission to undo a deletion.
-        ValidationError: The file is not an archive, or a newer release wrote it. Nothing is restored.
+        ValidationError: The file is not an archive, a newer release wrote it, or the key of an erasure is missing.
+            Nothing is restored.
     """
     actor = log.authorize(user, permissions.PURGE)
     counts = Counter(restored=0, skipped=0)
+    erased.lock_erasures(is_restoring=True)
+    has_erasures = Erasure.objects.exists()
     try:
         for _number, content in read_lines(file):
             line = content.decode()
@@ -167,6 +168,9 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
                     f" {ARCHIVE_VERSION}. Upgrade Deadletters to restore it."
                 )
                 raise ValidationError(message, code="unknown_archive_version")
+            if has_erasures and erased.was_erased(line):
+                counts["erased"] += 1
+                continue
             columns = json.dumps(_describe_columns(version), default=str)
             ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, columns])
             if letter_id:

@@ -14,6 +14,7 @@ from deadletters.core.rights import SourceDenied
 from deadletters.management.subcommands import (
     check_alerts,
     edit,
+    erase,
     import_letters,
     purge,
     recount,
@@ -36,6 +37,7 @@ SUBCOMMAND_MODULES = (
     triage,
     edit,
     purge,
+    erase,
     import_letters,
     retention,
     check_alerts,

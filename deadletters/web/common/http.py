@@ -31,6 +31,7 @@ PAGE_URL_NAMES = {
     "payload_edit",
     "payload_version",
     "letter_purge",
+    "subject_erase",
     "group_list",
     "group_detail",
     "group_merge",

@@ -60,8 +60,7 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
         status = host.evaluate("""
             import os
             from django.core.management import call_command
-            from deadletters.audit.erasure import erase_subject
-            from deadletters.models import DeadLetter
+            from deadletters.models import AuditText, DeadLetter
 
             call_command("migrate")  # With nothing to do, this needs no privileges either.
             call_command("dead_letters", "run-scheduled")
@@ -71,8 +70,9 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
             call_command("queues", "drain", "all", "--until-empty")
             result = [DeadLetter.objects.get().recovery_status, sign_in().get("/dead-letters/").status_code]
             call_command("dead_letters", "recount")
-            call_command("dead_letters", "purge", letter_id, "--yes", "--comment", "for ann")
-            result.append(erase_subject("customer", "ann"))
+            call_command("dead_letters", "purge", letter_id, "--yes", "--comment", "for customer ann")
+            call_command("dead_letters", "erase", "--subject", "customer:ann", "--yes", "--comment", "test")
+            result.append(AuditText.objects.exclude(erased_at=None).count())
         """)
         host.query("DROP FUNCTION queues_source_counters")
         repair = host.manage("migrate", check=False)

@@ -12,14 +12,13 @@ from django.utils import timezone
 from knox.models import AuthToken
 
 from deadletters.api.urls import urlpatterns
-from deadletters.core import permissions
 from deadletters.models import OperatorAction
 from tests.support import shell
 from tests.support.access_table import API_RULES, WORKER_API_RULES
 from tests.support.api import ROOT, APIClient
 from tests.support.protocol import RemoteWorker
 
-PERMISSIONS = {permissions.VIEW, permissions.TRIAGE, permissions.RECOVER, permissions.REPORT}
+PERMISSIONS = {name for rules in API_RULES.values() for names in rules.values() for name in names}
 ENDPOINTS = [url for url in urlpatterns if url.name]
 PATHS = {
     url.name: reverse(f"deadletters_api:{url.name}", args=[uuid4() for _ in url.pattern.converters]).removeprefix(ROOT)

@@ -31,7 +31,7 @@ def root(signed_in):
     return signed_in(create_user("root", is_superuser=True))
 
 
-ENTRY_COUNTS = {"bulk_apply": 2}
+ENTRY_COUNTS = {"bulk_apply": 2, "subject_erase": 3}
 """A bulk action writes a summary entry in addition to one per letter."""
 
 
@@ -48,7 +48,8 @@ def test_every_post_endpoint_is_covered(root):
 
 
 @pytest.mark.parametrize("name", REQUEST_BUILDERS)
-def test_action_is_audited_with_its_user(root, name):
+def test_action_is_audited_with_its_user(root, name, monkeypatch):
+    monkeypatch.setattr("deadletters.erasure.services.REQUEST_SECONDS", 60)
     (url, data), before = prepare_request(root, name)
     checksums = table_checksums()
 

@@ -10,11 +10,15 @@ from django.contrib.contenttypes.models import ContentType
 from django.db import DatabaseError, connection, transaction
 
 import deadletters
-from deadletters.audit import erasure
 from deadletters.audit.log import Actor, record
 from deadletters.core.db import fetch_all
-from deadletters.letters.queries.listing import get_subject_key
+from deadletters.core.rights import AllowedSources
+from deadletters.erasure.copies import Copies
+from deadletters.erasure.mentions import Mentions
+from deadletters.erasure.services import erase_subject
+from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import AlertRule, AuditText, LegalHold, OperatorAction, RecoveryPolicy
+from queues.core.messages import stream_uuid
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.admin_rows import admin_url
 from tests.support.factories import create_letter
@@ -30,14 +34,18 @@ def dump(*tables):
     return str([fetch_all(f"SELECT t::text FROM {table} t ORDER BY 1", []) for table in tables])
 
 
+def erase_texts(subject_type, subject_id):
+    return Copies(Mentions(subject_type, subject_id), AllowedSources(None)).erase_audit_texts(AuditText.objects.all())
+
+
 def assert_is_erased(minimum):
     entries = dump("deadletters_operator_actions")
 
-    assert erasure.count_erasable("customer", ANN) == erasure.erase_subject("customer", ANN) >= minimum
+    assert erase_texts("customer", ANN) >= minimum
 
     assert dump("deadletters_operator_actions") == entries
     assert "example.com" not in entries + dump("deadletters_audit_texts", "django_admin_log")
-    assert erasure.count_kept("customer", ANN) == erasure.erase_subject("customer", ANN) == 0
+    assert erase_texts("customer", ANN) == 0
 
 
 def test_only_the_log_module_writes_entries():
@@ -91,36 +99,36 @@ def test_searches_and_names_can_be_erased(admin_client, signed_in, stranger):
     [
         (ANN, "for Ann@Example.com, not joann@example.com", "for [erased], not joann@example.com"),
         (ANN, "/?subject=customer%3Aann%40example.com&x", "/?subject=customer%3A[erased]&x"),
-        ("42", "order_42, 142 and 423\n42", "order_[erased], 142 and 423\n[erased]"),
-        ("+49 30", "tel+49 30 %2B49+30", "tel[erased] [erased]"),
-        ('a\\b"%_(', 'x a\\b"%_( 100%_\\', "x [erased] 100%_\\"),
-        ("zoë", "zoë zo\\u00eb", "[erased] [erased]"),
-        (" ", "a b", "a b"),
+        ("42", "customer_42, customer 423 and 42 days", "customer_[erased], customer 423 and 42 days"),
+        ("+49 30123456", "tel+49 30123456 %2B49+30123456", "tel[erased] [erased]"),
+        ('a\\b"%_(', 'customer a\\b"%_( 100%_\\', "customer [erased] 100%_\\"),
+        ("zoë@a", "zoë@a zo\\u00eb@a", "[erased] [erased]"),
     ],
 )
 def test_id_is_replaced_as_a_whole_word(subject_id, text, expected):
     record(actor=LEA, action="new_action", reason=text, after={"new": {"key": [text, 42]}})
 
-    erasure.erase_subject("customer", subject_id)
+    erase_texts("customer", subject_id)
 
     entry = OperatorAction.objects.get()
     assert (entry.reason, entry.after) == (expected, {"new": {"key": [expected, 42]}})
 
 
-def test_every_chunk_and_hash_is_erased(monkeypatch):
-    monkeypatch.setattr(erasure, "CHUNK_SIZE", 2)
-    for text in (ANN, f"jo{ANN}", ANN, str(get_subject_key("customer", ANN)), "derived"):
-        record(actor=LEA, action="pause", reason=text)
+def test_stream_hash_and_target_of_a_hold_are_erased_but_not_the_entries_of_a_held_letter():
+    hold = LegalHold.objects.create(dead_letter_id=create_letter().pk, reason="lawsuit", placed_by="lea")
+    held = record(actor=LEA, action="triage", dead_letter_id=hold.dead_letter_id, reason="order 42")
+    record(actor=LEA, action="unblock_stream", after={"stream": str(stream_uuid("order-42"))})
+    record(actor=LEA, action="legal_hold_added", after={"subject_type": "order", "subject_id": "42", "reason": "x"})
 
-    assert erasure.erase_subject("customer", ANN, aliases=["derived"]) == 4
+    assert erase_texts("order", "42") == 2
+    assert OperatorAction.objects.get(pk=held.pk).reason == "order 42"
 
 
 def test_codes_and_grants_cannot_be_erased():
-    record(actor=LEA, action="recover", after={"outcome": "sent"})
-    record(actor=LEA, action="user_changed", after={"groups": "sent"})
+    record(actor=LEA, action="recover", after={"outcome": ANN})
+    record(actor=LEA, action="user_changed", after={"groups": ANN})
 
-    assert erasure.erase_subject("word", "sent") == 0
-    assert erasure.count_kept("word", "sent") == 1
+    assert erase_texts("customer", ANN) == 0
 
 
 def test_older_entries_are_counted_and_the_admin_history_is_erased(operator):
@@ -131,9 +139,9 @@ def test_older_entries_are_counted_and_the_admin_history_is_erased(operator):
     content_type = ContentType.objects.get_for_model(AlertRule)
     LogEntry.objects.create(user=operator, content_type=content_type, object_repr=ANN, action_flag=CHANGE)
 
-    erasure.erase_subject("customer", ANN)
+    report = erase_subject(user=SystemUser(), subject_type="customer", subject_id=ANN, reason="request", seconds=60)
 
-    assert erasure.count_kept("customer", ANN) == 3
+    assert [kept.count for kept in report.kept if kept.code == "audit_log"] == [3]
     assert ANN not in dump("django_admin_log")
 
 
@@ -141,7 +149,7 @@ def test_entry_is_searchable_until_it_is_visibly_erased(page):
     record(actor=LEA, action="purge", reason=f"requested by {ANN}")
     assert select(page.get("/audit/", {"q": ANN}), ".audit-reason")
 
-    erasure.erase_subject("customer", ANN)
+    erase_texts("customer", ANN)
 
     assert not select(page.get("/audit/", {"q": ANN}), ".audit-reason")
     response = page.get("/audit/")

@@ -80,6 +80,7 @@ PARAMETERS = {
     "group_rows": ["ids", "since"],
     "group_merge": ["ids"],
     "subject_detail": ["type", "id", "after"],
+    "subject_erase": ["type", "id"],
     "blocked_stream_list": ["after"],
 }
 API_BODIES = {
@@ -88,6 +89,7 @@ API_BODIES = {
     "letter_notes": {"text": "x"},
     "group_notes": {"text": "x"},
     "subject_notes": {"text": "x", "type": "order", "id": "42"},
+    "subject_erasure": {"type": "order", "id": "42"},
     "source_letters": {"id": "1", "type": "x", "payload": 1},
 }
 

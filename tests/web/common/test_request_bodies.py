@@ -49,7 +49,7 @@ def test_every_endpoint_refuses_an_unreadable_body(settings, admin_client, envir
     pages.append(admin_url(DeadLetter, "change", urls.letter().pk))
     requests = [(admin_client, "POST", url, "a=1", "application/x-www-form-urlencoded") for url in pages]
     for name, methods in API_RULES.items():
-        args = [] if name in ("run_list", "subject_notes", "receipts") else [urls.letter().pk]
+        args = [] if name in ("run_list", "subject_notes", "subject_erasure", "receipts") else [urls.letter().pk]
         for method in methods.keys() - {"GET"}:
             requests.append(
                 (api.client, method, reverse(f"deadletters_api:{name}", args=args), "{}", "application/json")

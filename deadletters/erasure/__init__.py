@@ -1,0 +1,1 @@
+"""Erase a subject: its letters, and the copies of their contents. Start reading at `services`."""

@@ -1,0 +1,173 @@
+"""What an erasure will do or has done, and what it has kept. A report never contains the subject's ID."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from django.db.models import Case, Count, Exists, OuterRef, Q, QuerySet, Value, When
+from django.db.models.functions import Left
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.core.rights import AllowedSources
+from deadletters.erasure.steps import LETTER_TABLES, MAX_LISTED_LETTERS, list_searched_models
+from deadletters.letters.services.purge import IS_LEGALLY_HELD
+from deadletters.models import DeadLetter, Erasure, LegalHold, OperatorAction, RecoveryStatus
+from deadletters.models.activity import NAME_PREFIX
+from queues.models import Stream, StreamBlock
+
+COPY_LABELS = {
+    "groups": _("Group samples"),
+    "merged_groups": _("Samples of merged groups"),
+    "notes": _("Mentions in other notes"),
+    "runs": _("Recovery runs"),
+    "saved_views": _("Saved views"),
+    "lifted_holds": _("Lifted legal holds"),
+    "delivery_log": _("Errors in the delivery log"),
+    "queued_alerts": _("Queued alerts"),
+    "failed_alerts": _("Dead-lettered alerts"),
+    "api_responses": _("Stored API responses"),
+    "audit_texts": _("Comments and values in the audit log"),
+    "connectors": _("Errors of connectors"),
+    "other_texts": _("Other errors and comments"),
+}
+
+KEPT_LETTERS = {
+    "not_permitted": _("Letters of sources that your permission does not cover. Ask a user who may purge them."),
+    "recovering": _("Letters that are being recovered. Erase again when the recovery has ended."),
+    "legal_hold": _("Letters under a legal hold. Erase again when the hold has been lifted."),
+    "blocks_stream": _("Letters that block a stream. Erase again and choose to unblock the streams."),
+    "purgeable": _("Letters that arrived or were released during the erasure. Erase again."),
+}
+KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
+    "other_letters": (_("Other letters that mention the ID without having the subject. Review them."), LETTER_TABLES),
+    "queued_messages": (
+        _("Queued messages, which an erasure never changes. Erase again when they have left their queues."),
+        ("wh_inbox", "wh_outbox", "wh_perspective_events", "wh_streams", "wh_arrivals", "queues_stream_blocks"),
+    ),
+    "events": (
+        _("Stored events and their streams, which belong to your application."),
+        ("wh_event_store", "wh_perspective_cursors", "queues_pending_rebuilds"),
+    ),
+    "message_ids": (
+        _("Message IDs that equal the ID. They are kept until they expire, so that duplicates are recognised."),
+        ("wh_message_deduplication", "deadletters_message_successes"),
+    ),
+    "audit_log": (
+        _("Audit entries from older versions, or about letters under a legal hold."),
+        ("deadletters_operator_actions", "deadletters_audit_texts"),
+    ),
+    "legal_holds": (_("Legal holds that are still in force."), ("deadletters_legal_holds",)),
+    "subjects": (
+        _("Counts of subjects that have this ID and still have letters."),
+        ("deadletters_subject_counts", "deadletters_subject_deltas"),
+    ),
+    "rules": (
+        _("Policies, alert rules and pauses that would apply to other messages without the ID. Edit them."),
+        ("deadletters_recovery_policies", "deadletters_alert_rules", "queues_pauses"),
+    ),
+}
+"""Why rows of these tables still mention the ID. Those of any other table are reported as `OTHER_ROWS`."""
+OTHER_ROWS = _("Rows in “%(table)s” that belong to a kept letter, a legal hold, another subject or another team.")
+NOT_SEARCHED = _(
+    "Other letters, queued messages, events and audit entries may mention the ID. They were not searched, because that"
+    " needs the reveal permission for every source."
+)
+SHORT_ID = _("The ID could be an ordinary word or number, so it counts as a mention only next to the subject's type.")
+ARCHIVES = _("Retention archives, which may contain the subject. Restoring them leaves its letters out.")
+ELSEWHERE = {
+    "exports": _("Exports, downloads, log files and notifications that were already sent."),
+    "backups": _("Database backups, replicas and detached partitions of the delivery log."),
+    "spools": _("The spools of workers that have not reported their failures yet."),
+    "brokers": _("Messages in brokers and in other connected systems."),
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kept:
+    """Something that an erasure leaves. `count` is None if it is unknown, and `letters` lists the first few ids."""
+
+    code: str
+    reason: str
+    count: int | None = None
+    tables: Sequence[str] = ()
+    letters: Sequence[str] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Report:
+    """The preview, progress or result of an erasure.
+
+    Attributes:
+        state: "preview", "running" or "finished".
+        letters: The letters that will be erased, or have been so far.
+        copies: The numbers of erased copies, by the keys of `COPY_LABELS`. Empty without the reveal permission.
+        remaining_letters: The subject's letters that will be kept, or are still stored.
+        kept: Empty while the erasure is running.
+    """
+
+    state: str
+    letters: int
+    remaining_letters: int
+    copies: Mapping[str, int] = field(default_factory=dict)
+    kept: Sequence[Kept] = ()
+
+    @property
+    def labelled_copies(self) -> list[tuple[Any, int]]:
+        return [(label, self.copies[name]) for name, label in COPY_LABELS.items() if name in self.copies]
+
+    def as_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+def list_kept_letters(
+    querysets: Sequence[QuerySet[DeadLetter]], sources: AllowedSources, *, unblock_streams: bool
+) -> list[Kept]:
+    """Group letters by the reason why `purge_letters` would skip them. The code of the others is "purgeable"."""
+    rules = [] if sources.is_all else [When(~sources.as_filter(), then=Value("not_permitted"))]
+    rules.append(When(recovery_status=RecoveryStatus.RECOVERING, then=Value("recovering")))
+    if LegalHold.objects.filter(lifted_at=None).exists():
+        rules.append(When(IS_LEGALLY_HELD, then=Value("legal_hold")))
+    if not unblock_streams:
+        blocks = Q(Exists(StreamBlock.objects.filter(pk=OuterRef("pk"))))
+        blocks |= Q(pk__in=Stream.objects.filter(held_by__isnull=False).values("held_by"))
+        rules.append(When(blocks, then=Value("blocks_stream")))
+
+    counts, ids = defaultdict[str, int](int), defaultdict[str, list[str]](list)
+    for letters in (queryset.annotate(code=Case(*rules, default=Value("purgeable"))) for queryset in querysets):
+        for code, count in letters.order_by().values_list("code").annotate(Count("pk")):
+            counts[code] += count
+            ids[code] += map(str, letters.filter(code=code).values_list("pk", flat=True)[:MAX_LISTED_LETTERS])
+    tables = (*LETTER_TABLES, *KEPT_ROWS["subjects"][1])
+    return [
+        Kept(code=code, reason=str(reason), count=counts[code], tables=tables, letters=ids[code][:MAX_LISTED_LETTERS])
+        for code, reason in KEPT_LETTERS.items()
+        if code in counts
+    ]
+
+
+def list_kept_rows(erasure: Erasure) -> Iterator[Kept]:
+    """Explain the mentions that the last steps of an erasure have found."""
+    if not erasure.can_reveal:
+        tables = [model._meta.db_table for model in list_searched_models()]
+        yield Kept(code="not_searched", reason=str(NOT_SEARCHED), tables=tables)
+        return
+    mentions = dict(erasure.mentions)
+    for code, (reason, known_tables) in KEPT_ROWS.items():
+        if rows := {table: mentions.pop(table) for table in known_tables if table in mentions}:
+            counts = [row["count"] for row in rows.values()]
+            letters = sorted({letter_id for row in rows.values() for letter_id in row["letters"]})
+            count = max(*counts, len(letters)) if code == "other_letters" else sum(counts)
+            yield Kept(code=code, reason=str(reason), count=count, tables=[*rows], letters=letters[:MAX_LISTED_LETTERS])
+    for table, row in mentions.items():
+        yield Kept(code="other_rows", reason=OTHER_ROWS % {"table": table}, count=row["count"], tables=[table])
+
+
+def list_unreachable(*, is_distinctive: bool) -> Iterator[Kept]:
+    """List what no erasure can reach or count."""
+    if not is_distinctive:
+        yield Kept(code="short_id", reason=str(SHORT_ID))
+    entries = OperatorAction.objects.alias(prefix=Left("action", NAME_PREFIX)).filter(prefix="retention")
+    yield Kept(code="archives", reason=str(ARCHIVES), count=entries.filter(after__has_key="archive").count() or None)
+    for code, reason in ELSEWHERE.items():
+        yield Kept(code=code, reason=str(reason))

@@ -1,0 +1,249 @@
+"""Preview and perform the erasure of a subject, for the subject's page, the API and the command line.
+
+Both services raise:
+    PermissionDenied: The user may not purge any of the subject's letters, or the ID is masked and they may not reveal.
+    ValidationError: The subject is invalid, or is under a legal hold (code "legal_hold").
+"""
+
+import time
+from copy import deepcopy
+from datetime import timedelta
+from itertools import dropwhile, zip_longest
+from typing import Any
+
+from django.core.exceptions import ValidationError
+from django.db import OperationalError, connection, transaction
+from django.db.models import Max
+from django.db.models.functions import Now
+from django.utils.translation import gettext as _
+from psycopg.errors import DeadlockDetected
+
+from deadletters.audit import log
+from deadletters.common.text import is_storable_text
+from deadletters.conf import conf
+from deadletters.core import permissions
+from deadletters.core.exceptions import field_error
+from deadletters.core.rights import get_allowed_sources
+from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.erasure import reports
+from deadletters.erasure.mentions import Mentions
+from deadletters.erasure.reports import Kept, Report
+from deadletters.erasure.steps import Step, Steps, filter_former_letters, select_letters
+from deadletters.letters import erased
+from deadletters.letters.services.changes import clean_reason
+from deadletters.models import DeadLetter, Erasure, LegalHold, Occurrence
+from queues.core.redaction import mask_subject
+
+CONFLICTS = ("legal_hold", "more_letters")
+"""The codes of the validation errors that blame the subject's state rather than the request."""
+MAX_LENGTH = 1_000
+REQUEST_SECONDS = 3
+"""How long one call starts new batches. A web request holds their locks until it ends."""
+RESUME_WITHIN = timedelta(minutes=10)
+"""After a longer interruption an erasure starts again, because the tables that it has passed may have changed."""
+
+
+def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_streams: bool = False) -> Report:
+    """Count the letters that an erasure would delete and keep. Nothing is changed."""
+    _authorize(user, subject_type, subject_id)
+    _refuse_if_held(subject_type, subject_id)
+    querysets, notices = [select_letters(subject_type, subject_id)], []
+    try:
+        with statement_timeout(conf().section_timeout_seconds):
+            former = filter_former_letters(DeadLetter.objects.all(), subject_type, subject_id)
+            querysets.append(DeadLetter.objects.filter(pk__in=list(former.values_list("pk", flat=True))))
+    except OperationalError as error:
+        if not is_timeout(error):
+            raise
+        reason = _("Letters that had the subject only in an earlier failure are erased too, but were not counted.")
+        notices.append(Kept(code="not_counted", reason=reason))
+
+    sources = get_allowed_sources(user, permissions.PURGE)
+    groups = reports.list_kept_letters(querysets, sources, unblock_streams=unblock_streams)
+    kept = [group for group in groups if group.code != "purgeable"]
+    reason = _("Queued messages, events, older audit entries and other letters that mention the ID.")
+    notices.append(Kept(code="mentions", reason=reason))
+    return Report(
+        state="preview",
+        letters=sum(group.count or 0 for group in groups if group.code == "purgeable"),
+        remaining_letters=sum(group.count or 0 for group in kept),
+        kept=[
+            *kept,
+            *notices,
+            *reports.list_unreachable(is_distinctive=Mentions(subject_type, subject_id).is_distinctive),
+        ],
+    )
+
+
+def erase_subject(
+    *,
+    user: Any,
+    subject_type: str,
+    subject_id: str,
+    reason: str,
+    count: int | None = None,
+    unblock_streams: bool = False,
+    restart: bool = False,
+    seconds: float | None = None,
+) -> Report:
+    """Start or continue the user's erasure of a subject. Call this again for as long as the state is "running".
+
+    Each batch is atomic, and includes its audit entries and the progress.
+
+    Args:
+        user: Needs the purge permission. Only the letters of their sources are erased.
+        subject_type: The subject's type.
+        subject_id: The subject's ID, exactly as it is stored.
+        reason: A required comment. The ID is removed from it.
+        count: The `letters` of the preview. The erasure does not start if there are more now (code "more_letters").
+        unblock_streams: Also erase letters that block a stream, and unblock it.
+        restart: Do not continue an interrupted erasure, which may have passed letters that can be purged now.
+        seconds: No further batch starts after this time. The default is REQUEST_SECONDS.
+    """
+    deadline = time.monotonic() + (REQUEST_SECONDS if seconds is None else seconds)
+    actor = _authorize(user, subject_type, subject_id)
+    mentions = Mentions(subject_type, subject_id)
+    reason = clean_reason(mentions.redact_comment(reason))
+    with statement_timeout(conf().page_timeout_seconds):
+        erasure = None if restart else _find_running(user, actor, mentions)
+        if erasure is None:
+            _check_preview(user, mentions, count, unblock_streams=unblock_streams)
+            erasure = _start(user, actor, mentions, reason)
+
+    steps = Steps(erasure, mentions, user=user, reason=reason, unblock_streams=unblock_streams)
+    while True:
+        with statement_timeout(conf().page_timeout_seconds):
+            # A concurrent call waits here, and then continues with the next batch.
+            erasure.refresh_from_db(from_queryset=Erasure.objects.select_for_update())
+            if erasure.finished_at:  # That call has finished it.
+                return _build_result(erasure, mentions, user, unblock_streams=unblock_streams)
+            with connection.cursor() as cursor:
+                cursor.execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")  # No hold is placed meanwhile.
+            _refuse_if_held(subject_type, subject_id)
+            with statement_timeout(conf().page_timeout_seconds / 2):
+                has_advanced = _advance(erasure, steps, deadline)
+            erasure.advanced_at = Now()
+            erasure.save()
+            if erasure.finished_at:
+                report = _build_result(erasure, mentions, user, unblock_streams=unblock_streams)
+                after = {"erasure": erasure.pk, "letters": report.letters, "kept_letters": report.remaining_letters}
+                log.record(actor=actor, action="erase_finish", after=after, reason=reason)
+                return report
+        if not has_advanced or time.monotonic() >= deadline:
+            remaining = select_letters(subject_type, subject_id).count()
+            return Report(state="running", letters=erasure.erased.get("letters", 0), remaining_letters=remaining)
+
+
+def _authorize(user: Any, subject_type: str, subject_id: str) -> log.Actor:
+    log.authorize_ignoring_limits(user, permissions.PURGE)
+    if not all(
+        is_storable_text(part) and part.strip() and len(part) <= MAX_LENGTH for part in (subject_type, subject_id)
+    ):
+        raise field_error("subject", _("needs a type and an ID, each of at most 1,000 characters"))
+    if mask_subject(subject_type, subject_id) != subject_id:  # Any count would confirm a guess at the ID.
+        log.authorize(user, permissions.REVEAL)
+    return log.authorize_selection(user, permissions.PURGE, select_letters(subject_type, subject_id))
+
+
+def _refuse_if_held(subject_type: str, subject_id: str) -> None:
+    if hold := LegalHold.objects.filter(lifted_at=None, subject_type=subject_type, subject_id=subject_id).first():
+        problem = _("is under legal hold %(id)s. Nothing of it can be erased until the hold is lifted") % {
+            "id": hold.pk
+        }
+        raise field_error("subject", problem, code="legal_hold")
+
+
+def _identify(user: Any, actor: log.Actor, mentions: Mentions) -> dict[str, Any]:
+    """Return the fields that a call must share with an erasure to continue it."""
+    return {
+        "digest": erased.get_digests(mentions.type, mentions.id)[0],
+        "actor_id": actor.id,
+        "sources": get_allowed_sources(user, permissions.PURGE).as_list(),
+        "can_reveal": get_allowed_sources(user, permissions.REVEAL).is_all,
+    }
+
+
+def _find_running(user: Any, actor: log.Actor, mentions: Mentions) -> Erasure | None:
+    recent = Erasure.objects.filter(**_identify(user, actor, mentions), advanced_at__gt=Now() - RESUME_WITHIN)
+    latest = recent.order_by("pk").last()
+    return latest if latest and not latest.finished_at else None
+
+
+def _check_preview(user: Any, mentions: Mentions, count: int | None, *, unblock_streams: bool) -> None:
+    _refuse_if_held(mentions.type, mentions.id)
+    if count is None:
+        return
+    subject = {"subject_type": mentions.type, "subject_id": mentions.id}
+    if (letters := preview_erasure(user=user, unblock_streams=unblock_streams, **subject).letters) > count:
+        message = _("Nothing was erased, because there are now %(count)s letters to erase. Check the new preview.")
+        raise ValidationError({"count": ValidationError(message % {"count": f"{letters:,}"}, code="more_letters")})
+
+
+def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str) -> Erasure:
+    erased.lock_erasures(is_restoring=False)
+    erasure = Erasure.objects.create(
+        **_identify(user, actor, mentions),
+        key_id=erased.get_key_id(erased.get_keys()[0]),
+        last_occurrence_id=Occurrence.objects.aggregate(last=Max("pk", default=0))["last"],
+    )
+    after = {"erasure": erasure.pk, "subject_type": mentions.redact_comment(mentions.type)[:200]}
+    log.record(actor=actor, action="erase_start", after=after, reason=reason)
+    return erasure
+
+
+def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
+    """Process the next batch of a locked erasure, without saving it. Return False if the batch has to be tried again.
+
+    A step that finds nothing to erase holds few locks, so the next step follows in the same transaction.
+    """
+    remaining = list(dropwhile(lambda step: step.name != erasure.step, steps))
+    if not remaining:  # The erasure is new, or its step no longer applies.
+        remaining, erasure.position, erasure.mentions = list(steps), None, {}
+    for step, next_step in zip_longest(remaining, remaining[1:]):
+        before = deepcopy((erasure.erased, erasure.mentions, erasure.kept_letter_ids))
+        erasure.step, size = step.name, erasure.batch_size or step.batch_size
+        try:
+            with transaction.atomic():
+                erasure.position = _process_batch(step, steps, erasure.position, size)
+        except OperationalError as error:
+            if size == 1 or not (is_timeout(error) or isinstance(error.__cause__, DeadlockDetected)):
+                raise
+            erasure.erased, erasure.mentions, erasure.kept_letter_ids = before
+            erasure.batch_size = max(size // 10, 1)
+            return False
+        if erasure.position is not None:
+            break
+        erasure.step, erasure.batch_size = next_step.name if next_step else "", None
+        erasure.finished_at = None if next_step else Now()
+        if erasure.erased != before[0] or time.monotonic() >= deadline:
+            break
+    return True
+
+
+def _process_batch(step: Step, steps: Steps, position: str | None, size: int) -> str | None:
+    """Process about `size` rows after a key. Return the last of their keys, or None at the end of the table."""
+    key = step.rows.model._meta.pk_fields[0].attname
+    rows = step.rows if position is None else step.rows.filter(**{f"{key}__gt": position})
+    last = next(iter(rows.order_by(key).values_list(key, flat=True)[size - 1 : size]), None)
+    steps.add_erased(step.name, step.process(rows if last is None else rows.filter(**{f"{key}__lte": last})))
+    return None if last is None else str(last)
+
+
+def _build_result(erasure: Erasure, mentions: Mentions, user: Any, *, unblock_streams: bool) -> Report:
+    """Report the letters that are stored now, whatever the steps have seen."""
+    letters = select_letters(mentions.type, mentions.id)
+    former = DeadLetter.objects.filter(pk__in=erasure.kept_letter_ids).exclude(pk__in=letters)
+    sources = get_allowed_sources(user, permissions.PURGE)
+    kept = reports.list_kept_letters([letters, former], sources, unblock_streams=unblock_streams)
+    copies = dict(erasure.erased)
+    return Report(
+        state="finished",
+        letters=copies.pop("letters", 0),
+        copies=copies if erasure.can_reveal else {},
+        remaining_letters=sum(group.count or 0 for group in kept),
+        kept=[
+            *kept,
+            *reports.list_kept_rows(erasure),
+            *reports.list_unreachable(is_distinctive=mentions.is_distinctive),
+        ],
+    )

@@ -1,0 +1,221 @@
+"""The steps of an erasure. Each one reads a table in batches, in the order of its key, and can be repeated."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+from uuid import UUID
+
+from django.apps import apps
+from django.db import DEFAULT_DB_ALIAS, router
+from django.db.models import Exists, Model, OuterRef, QuerySet
+from django.db.models.functions import Left
+
+from deadletters.core import permissions
+from deadletters.core.rights import get_allowed_sources
+from deadletters.erasure.copies import Copies, filter_by_group, get_subject_types, list_messages
+from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
+from deadletters.letters.queries.listing import get_subject_key
+from deadletters.letters.services.purge import purge_letters
+from deadletters.models import (
+    AuditText,
+    ConnectorState,
+    DeadLetter,
+    DeadLetterSubject,
+    Erasure,
+    FailureGroup,
+    GroupAlias,
+    IdempotencyKey,
+    LegalHold,
+    Note,
+    Occurrence,
+    RecoveryItem,
+    RecoveryRun,
+    SavedView,
+)
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.models.letters import TYPE_PREFIX
+from queues.models import DeliveryLogEntry, OutboxMessage
+
+PURGE_BATCH_SIZE = 500
+SCAN_BATCH_SIZE = 2_000
+MAX_LISTED_LETTERS = 20
+
+LETTER_TABLES = (
+    "wh_dead_letters", "deadletters_occurrences", "deadletters_payload_versions", "deadletters_search_entries",
+    "deadletters_subjects",
+)  # fmt: skip
+SEARCHED_APPS = ("deadletters", "queues", "admin", "django_celery_beat")
+FREE_TEXT = {
+    "admin.LogEntry": ["object_repr"],
+    "deadletters.AlertRule": ["name"],
+    "deadletters.RecoveryItem": ["reason_params"],
+    "deadletters.RecoveryPolicy": ["name"],
+    "deadletters.SourceWorker": ["warnings"],
+    "queues.Destination": ["last_error"],
+    "queues.DueWork": ["error"],
+    "queues.PerspectiveCursor": ["error"],
+    "queues.SourcePause": ["reason"],
+}
+"""The other columns in which the ID is replaced. Nothing selects letters or messages by them."""
+
+
+@dataclass(frozen=True)
+class Step:
+    """`process` takes a batch of `rows`, and returns how many letters or copies it has erased."""
+
+    name: str
+    rows: QuerySet[Any]
+    process: Callable[[QuerySet[Any]], int]
+    batch_size: int = SCAN_BATCH_SIZE
+
+
+def select_letters(subject_type: str, subject_id: str) -> QuerySet[DeadLetter]:
+    """Return the letters that have the subject now."""
+    return DeadLetter.objects.filter(pk__in=_select_links(subject_type, subject_id).values("dead_letter"))
+
+
+def filter_former_letters(letters: QuerySet[DeadLetter], subject_type: str, subject_id: str) -> QuerySet[DeadLetter]:
+    """Keep the letters that had the subject only in an earlier failure. No index finds them."""
+    occurrences = Occurrence.objects.filter(dead_letter=OuterRef("pk")).alias(types=get_subject_types(subject_id))
+    links = _select_links(subject_type, subject_id).filter(dead_letter=OuterRef("pk"))
+    had_subject = Exists(occurrences.filter(types__contains=[subject_type]))
+    return letters.filter(had_subject, ~Exists(links), occurrence_count__gt=1)
+
+
+def _select_links(subject_type: str, subject_id: str) -> QuerySet[DeadLetterSubject]:
+    key = get_subject_key(subject_type, subject_id)
+    return DeadLetterSubject.objects.filter(subject_key=key, type=subject_type, id=subject_id)
+
+
+class Steps:
+    """Lists and performs the steps of one erasure. They update `erasure`, and the caller saves it."""
+
+    def __init__(self, erasure: Erasure, mentions: Mentions, *, user: Any, reason: str, unblock_streams: bool) -> None:
+        self.erasure = erasure
+        self.mentions = mentions
+        self.sources = get_allowed_sources(user, permissions.PURGE)
+        self.links = _select_links(mentions.type, mentions.id)
+        self.copies = Copies(mentions, self.sources)
+        self.purge_letters = partial(purge_letters, user=user, reason=reason, unblock_streams=unblock_streams)
+
+    def __iter__(self) -> Iterator[Step]:
+        copies, models = self.copies, list_searched_models()
+        yield Step("letters", self.links, self.purge_linked, PURGE_BATCH_SIZE)
+        yield Step("former_letters", DeadLetter.objects.all(), self.purge_former)
+        yield Step("subject", Erasure.objects.filter(pk=self.erasure.pk), self.erase_subject)
+        if self.may_erase_shared():
+            yield Step("groups", FailureGroup.objects.all(), copies.erase_groups, PURGE_BATCH_SIZE)
+            yield Step("merged_groups", GroupAlias.objects.all(), copies.erase_merged_groups)
+            yield Step("notes", Note.objects.all(), copies.erase_notes)
+            yield Step("runs", RecoveryRun.objects.all(), copies.erase_runs)
+            yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
+            yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)
+            yield Step("delivery_log", DeliveryLogEntry.objects.all(), copies.erase_delivery_log)
+            yield Step("queued_alerts", OutboxMessage.objects.all(), copies.erase_queued_alerts)
+            yield Step("failed_alerts", DeadLetter.objects.all(), self.purge_alerts)
+            yield Step("api_responses", IdempotencyKey.objects.all(), copies.erase_responses)
+            yield Step("audit_texts", AuditText.objects.all(), copies.erase_audit_texts)
+            yield Step("connectors", ConnectorState.objects.all(), copies.erase_connector_states)
+            for model in (model for model in models if model._meta.label in FREE_TEXT):
+                fields = FREE_TEXT[model._meta.label]
+                yield Step(model._meta.db_table, model._base_manager.all(), partial(self.erase_text, fields))
+        if self.erasure.can_reveal:  # The search reads unmasked values, so it could confirm a guess at one.
+            for model in models:
+                yield Step(f"search {model._meta.db_table}", model._base_manager.all(), self.count_mentions)
+
+    def may_erase_shared(self) -> bool:
+        """Return True unless the user is limited to some sources, and the subject is not theirs alone."""
+        if self.sources.is_all:
+            return True
+        others = select_letters(self.mentions.type, self.mentions.id).exclude(self.sources.as_filter())
+        passes = Erasure.objects.filter(digest=self.erasure.digest, sources__overlap=self.sources.as_list())
+        return passes.filter(erased__has_key="letters").exists() and not others.exists()
+
+    def purge_linked(self, links: QuerySet[DeadLetterSubject]) -> int:
+        return len(self.purge(DeadLetter.objects.filter(pk__in=list(links.values_list("dead_letter", flat=True)))))
+
+    def purge_former(self, letters: QuerySet[DeadLetter]) -> int:
+        """A letter holds one message through all its failures, so an earlier failure's subject is still in it."""
+        ids = set(filter_former_letters(letters, self.mentions.type, self.mentions.id).values_list("pk", flat=True))
+        purged = self.purge(DeadLetter.objects.filter(pk__in=ids))
+        self.erasure.kept_letter_ids += ids - purged
+        self.add_erased("letters", len(purged))
+        return 0
+
+    def purge_alerts(self, letters: QuerySet[DeadLetter]) -> int:
+        alerts = self.copies.find(letters.filter(message_type=ALERT_MESSAGE_TYPE), "envelope")
+        return len(self.purge(DeadLetter.objects.filter(pk__in=[alert.pk for alert in alerts])))
+
+    def purge(self, letters: QuerySet[DeadLetter]) -> set[UUID]:
+        """Purge letters, with the copies that can only be traced while the letters exist. Return the purged ids."""
+        purged: set[UUID] = set()
+        all_ids = list(letters.filter(self.sources.as_filter()).locked().values_list("pk", flat=True))
+        for start in range(0, len(all_ids), PURGE_BATCH_SIZE):
+            ids = all_ids[start : start + PURGE_BATCH_SIZE]
+            messages = list_messages(ids)
+            samples = list(FailureGroup.objects.filter(sample_letter_id__in=ids))
+            key = get_subject_key(self.mentions.type, self.mentions.id)
+            notes = [*Note.objects.filter(dead_letter__in=ids), *Note.objects.filter(subject_key=key)]
+
+            purged |= set(ids) - self.purge_letters(dead_letter_ids=ids).skipped.keys()
+
+            kept_notes = set(Note.objects.filter(pk__in=[note.pk for note in notes]))
+            groups = [group for group in samples if group.sample_letter_id in purged]
+            attempts = [(message_id, source) for letter_id, message_id, source in messages if letter_id in purged]
+            # A stream's id is an unkeyed hash of its name, which often contains the subject's ID.
+            items = RecoveryItem.objects.filter(dead_letter_id__in=purged & set(ids), stream_id__isnull=False)
+            items.update(stream_id=None)
+            self.add_erased("groups", len(groups))
+            self.add_erased("delivery_log", self.copies.erase_attempts(attempts))
+            self.add_erased("queued_alerts", self.copies.erase_alerts_about(groups))
+            deleted_notes = [note for note in notes if note not in kept_notes]
+            self.add_erased("api_responses", self.copies.erase_responses_about(groups, deleted_notes))
+            if groups:
+                alerts = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX))  # The indexed expression.
+                alerts = filter_by_group(alerts.filter(prefix=ALERT_MESSAGE_TYPE), "envelope", groups)
+                self.add_erased("failed_alerts", len(self.purge(alerts)))
+        return purged
+
+    def erase_subject(self, _erasure: QuerySet[Erasure]) -> int:
+        self.copies.erase_subject()
+        return 0
+
+    def erase_text(self, fields: Sequence[str], rows: QuerySet[Any]) -> int:
+        if rows.model._meta.app_label == "admin":  # The history of a host project's own models is not ours to change.
+            rows = rows.filter(content_type__app_label__in=("deadletters", "queues"))
+        self.add_erased("other_texts", self.copies.erase_text(rows, *fields))
+        return 0
+
+    def count_mentions(self, rows: QuerySet[Any]) -> int:
+        """Record the rows in which the ID remains. The subject's own letters are reported separately."""
+        table = rows.model._meta.db_table
+        key = "dead_letter_id" if table in LETTER_TABLES else "pk"
+        if table in LETTER_TABLES:
+            links = self.links.filter(dead_letter=OuterRef(key))
+            rows = rows.exclude(Exists(links)).exclude(dead_letter_id__in=self.erasure.kept_letter_ids)
+        text = join_columns(rows.model)
+        candidates = rows.filter(self.mentions.as_filter(text)).values_list(text, key).iterator(chunk_size=20)
+        if keys := {row_key for row_text, row_key in candidates if self.mentions.are_in(row_text)}:
+            mentions = self.erasure.mentions.setdefault(table, {"count": 0, "letters": []})
+            mentions["count"] += len(keys)
+            if table in LETTER_TABLES:
+                listed = [letter_id for letter_id in sorted(map(str, keys)) if not self.mentions.are_in(letter_id)]
+                mentions["letters"] = [*mentions["letters"], *listed][:MAX_LISTED_LETTERS]
+        return 0
+
+    def add_erased(self, name: str, count: int) -> None:
+        if count:
+            self.erasure.erased[name] = self.erasure.erased.get(name, 0) + count
+
+
+def list_searched_models() -> list[type[Model]]:
+    """Return every model that could hold the ID. A new model is searched, and reported, without being named here."""
+    return [
+        model
+        for model in apps.get_models()
+        if model._meta.app_label in SEARCHED_APPS
+        and not model._meta.proxy
+        and router.db_for_write(model) == DEFAULT_DB_ALIAS
+        and list_text_fields(model)
+    ]

@@ -1,0 +1,69 @@
+"""The `erase` subcommand."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from django.core.exceptions import ValidationError
+from django.core.management.base import CommandError
+from django.template.defaultfilters import pluralize
+from tqdm import tqdm
+
+from deadletters.core.exceptions import error_message
+from deadletters.erasure.reports import Report
+from deadletters.erasure.services import CONFLICTS, erase_subject, preview_erasure
+from deadletters.letters.services.changes import clean_reason
+from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
+from deadletters.management.subcommands.options import add_comment_option
+
+
+def register(subparsers: Any) -> None:
+    description = "permanently delete a subject's letters and the copies of their contents"
+    parser = add_subcommand(subparsers, "erase", handle_erase, description)
+    parser.add_argument("--subject", metavar="TYPE:ID", required=True, help="the subject, such as customer:42")
+    parser.add_argument("--unblock-streams", action="store_true", help="unblock streams that the letters are blocking")
+    parser.add_argument("--dry-run", action="store_true", help="only show the preview")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    add_comment_option(parser)
+
+
+def handle_erase(context: Context) -> int:
+    """Preview, confirm and erase. The exit status is 1 if letters of the subject are still stored."""
+    options = context.options
+    subject_type, _colon, subject_id = options.subject.partition(":")
+    arguments = {
+        "user": context.user,
+        "subject_type": subject_type,
+        "subject_id": subject_id,
+        "unblock_streams": options.unblock_streams,
+    }
+    try:
+        report = preview_erasure(**arguments)
+        if not options.dry_run:
+            clean_reason(options.comment)
+            for line in _describe(report):
+                context.write_message(line)
+            context.confirm("Permanently erase the subject?")
+            count = None if options.yes else report.letters
+            with tqdm(total=report.letters, unit="letter", disable=None) as progress:
+                while report.state != "finished":
+                    restart = report.state == "preview" and report.letters > 0
+                    report = erase_subject(**arguments, reason=options.comment, count=count, restart=restart)
+                    progress.update(report.letters - progress.n)
+    except ValidationError as error:
+        if any(errors[0].code in CONFLICTS for errors in getattr(error, "error_dict", {}).values()):
+            raise CommandError(error_message(error)) from error
+        raise
+    context.write_result(report.as_json(), "\n".join(_describe(report)))
+    return FAILURE if report.remaining_letters and not options.dry_run else SUCCESS
+
+
+def _describe(report: Report) -> Iterator[str]:
+    verb = "Will erase" if report.state == "preview" else "Erased"
+    yield f"{verb} {report.letters:,} dead letter{pluralize(report.letters)} and the copies of their contents."
+    for label, count in report.labelled_copies:
+        yield f"{count:>9,}  {label}"
+    yield "Will keep:" if report.state == "preview" else "Kept:"
+    for kept in report.kept:
+        count_text = "-" if kept.count is None else f"{kept.count:,}"
+        yield f"{count_text:>9}  {kept.reason}"
+        yield from (f"{'':>9}  {letter_id}" for letter_id in kept.letters)
