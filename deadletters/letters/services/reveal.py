@@ -1,18 +1,20 @@
 """Show one masked value to an authorised user, and record that in the audit log."""
 
+import re
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
 from django.db import transaction
+from django.db.models import F
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import authorize_letter
-from deadletters.common.text import escape_controls, truncate
+from deadletters.common.text import escape_controls, excerpt_ends, truncate
 from deadletters.core.exceptions import field_error
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.masked import mask_letter
+from deadletters.letters.masked import MAX_FIELD_LENGTH, mask_letter, select_json
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
@@ -41,7 +43,8 @@ def reveal_value(*, dead_letter_id: UUID, user: Any, field: str, reason: str) ->
     Args:
         dead_letter_id: The letter to read.
         user: The acting user.
-        field: "payload:<JSON pointer>", "header:/<name>", or "bytes" for the start of the raw payload.
+        field: "payload:<JSON pointer>", "header:/<name>", "detail:<JSON pointer>" for the failure's detail, "error",
+            "occurrence:<number>" for its errors and detail, or "bytes" for the start of the raw payload.
         reason: A required comment for the audit log.
 
     Raises:
@@ -63,8 +66,15 @@ def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
         data = versions.get_first_bytes(letter.pk, HEXDUMP_BYTES)
         return RevealedValue(field=f"the first {len(data):,} bytes", text=hexdump(data), is_bytes=True)
 
+    if field == "error":
+        return RevealedValue(field="the error", text=excerpt_ends(letter.error_text or "", MAX_FIELD_LENGTH))
+
     kind, _colon, pointer = field.partition(":")
-    if kind == "payload":
+    if kind == "occurrence":
+        return _read_occurrence(letter, pointer)
+    if kind == "detail":
+        label, document = "detail", mask_letter(letter).detail
+    elif kind == "payload":
         label, document = "payload", mask_letter(letter).payload
     elif kind == "header":
         label, document, pointer = "metadata", mask_letter(letter).metadata, f"/headers{pointer}"
@@ -78,3 +88,12 @@ def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
     original = secret.original if isinstance(secret.original, str) else dump_json(secret.original)
     text = escape_controls(truncate(original, MAX_VALUE_LENGTH))
     return RevealedValue(field=mask_text(f"{label} {pointer or '/'}"), text=text)
+
+
+def _read_occurrence(letter: DeadLetter, number: str) -> RevealedValue:
+    occurrences = letter.occurrences.values_list("error_text", "last_reported_error", select_json(F("failure_detail")))
+    texts = occurrences.filter(number=number).first() if re.fullmatch("[0-9]{1,9}", number) else None
+    if texts is None:
+        raise field_error("field", _("does not exist"), code="not_found")
+    text = "\n\n".join(excerpt_ends(part, MAX_FIELD_LENGTH) for part in texts if part and part != "{}")
+    return RevealedValue(field=f"the errors of occurrence {int(number)}", text=text)

@@ -1,5 +1,6 @@
 """The page of one dead letter."""
 
+from collections.abc import Sequence
 from datetime import datetime
 from itertools import islice
 from typing import Any
@@ -26,7 +27,7 @@ from deadletters.letters.masked import MaskedLetter, mask_letter
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
 from deadletters.letters.services.edit import get_edit_restriction
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, Occurrence
 from deadletters.parsing.error_lines import mask_error_line
 from deadletters.recovery.queries.next_retry import get_next_retry
 from deadletters.web.common import cli_hints
@@ -35,6 +36,7 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
 from queues.core.masking import MaskedJSON
+from queues.core.redaction import MASK
 
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""
@@ -136,15 +138,23 @@ def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any
     }
 
 
-def get_reveal_choices(contents: MaskedLetter) -> list[tuple[str, str]]:
+def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]) -> list[tuple[str, str]]:
     """Return the choices of `RevealForm.field`."""
-    payload, headers = (
+    payload, headers, detail = (
         [pointer for pointer, _value in islice(document.iter_secrets(), MAX_REVEAL_CHOICES)]
-        for document in (contents.payload, MaskedJSON(contents.headers))
+        for document in (contents.payload, MaskedJSON(contents.headers), contents.detail)
     )
+    # The latest occurrence repeats the letter's error, unless an earlier attempt reported another.
+    numbers = [each.number for index, each in enumerate(occurrences) if index or each.last_reported_error]
     return [
         *((f"payload:{pointer}", display_name(pointer or "/")) for pointer in payload),
         *((f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer[1:])}) for pointer in headers),
+        *([("error", _("The error"))] if MASK in (contents.error or "") else []),
+        *((f"detail:{pointer}", _("Failure %(name)s") % {"name": display_name(pointer)}) for pointer in detail),
+        *(
+            (f"occurrence:{number}", _("The errors of occurrence %(number)s") % {"number": number})
+            for number in numbers
+        ),
         ("bytes", _("The first 4,096 bytes of the raw payload")),
     ]
 
@@ -181,7 +191,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
         "recover_form": RecoverForm(letter),
         "triage_forms": _get_triage_forms(request, letter, now),
-        "reveal_form": RevealForm(choices=get_reveal_choices(contents)),
+        "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
     }
     if (filters := _get_list_filter(request)) is not None:

@@ -10,6 +10,7 @@ from django.views.decorators.http import require_http_methods
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.masked import mask_letter
+from deadletters.letters.queries.detail import get_occurrences
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
@@ -31,7 +32,7 @@ def reveal(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if request.method != "POST":
         return redirect_to_letter(request, dead_letter_id)
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["reveal"])
-    form = RevealForm(request.POST, choices=get_reveal_choices(mask_letter(letter)))
+    form = RevealForm(request.POST, choices=get_reveal_choices(mask_letter(letter), get_occurrences(letter)))
     revealed = None
     if form.is_valid():
         try:

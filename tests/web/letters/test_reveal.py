@@ -59,6 +59,38 @@ def test_value_is_shown_and_audited_without_its_content(lead, letter, field, val
     assert bool(select(response, "html")) == (not headers)
 
 
+@pytest.mark.parametrize(
+    ("field", "secrets"),
+    [("error", ["latest1"]), ("detail:/detail/password", ["latest2"]), ("occurrence:1", ["old1", "old2", "old3"])],
+)
+def test_error_text_is_offered_revealed_and_audited(lead, letter, field, secrets):
+    error = "Traceback\n" + "  frame\n" * 3_000 + "LoginError: password=latest1"
+    DeadLetter.objects.update(error_text=error, failure_detail={"detail": {"password": "latest2"}})
+    letter.occurrences.all().delete()
+    for number in (1, 2):
+        letter.occurrences.create(
+            number=number, cause="terminal", failure_reason=99, attempts=1, error_text="password=old1",
+            last_reported_error="password=old2", failure_detail={"password": "old3"},
+        )  # fmt: skip
+
+    page = lead.get(letter.get_absolute_url())
+    response = lead.post(get_url("letter_reveal", letter), {"field": field, "reason": "chargeback"})
+
+    assert field in {option["value"] for option in select(page, "#reveal option")}
+    action = OperatorAction.objects.get(action="reveal")
+    for secret in secrets:
+        assert secret in get_text(response, "#revealed pre")
+        assert secret not in page.text + json.dumps(action.after)
+
+
+@pytest.mark.parametrize("number", ["7", "", "-1", "x", "9" * 30])
+def test_unknown_occurrence_is_refused(lead, letter, number):
+    response = lead.post(get_url("letter_reveal", letter), {"field": f"occurrence:{number}", "reason": "x"})
+
+    assert response.status_code == 422
+    assert not OperatorAction.objects.exists()
+
+
 def test_get_after_reveal_redirects_without_showing_the_value(lead, letter):
     lead.post(get_url("letter_reveal", letter), {"field": "payload:/a~1b~0c/0/password", "reason": "chargeback"})
 
