@@ -154,7 +154,7 @@ def mask_text(text: str) -> str:
         if "%" in masked:
             masked = _replace(masked, _find_percent_encoded(masked, rules))
         if masked == text:
-            return text
+            return masked
         if max(len(text), len(masked)) > MAX_TEXT_LENGTH:
             masked = f"{_drop_partial_secret(masked[:MAX_TEXT_LENGTH])[: MAX_TEXT_LENGTH - 100]}{MASK}"
             masked += f"\n{truncation_marker(length)}"

@@ -30,7 +30,10 @@ _STRING = r"""(?: "(?:[^"\\\n]++|\\.)*+"? | '(?:[^'\\\n]++|\\.|'')*+'? | \\{1,8}
 _DELIMITER = r"""[,;&"'<>{}\])]"""
 # A delimiter belongs to an unquoted value if more of the value follows it, rather than the next name or a tag.
 _UNQUOTED = rf"""
-    (?: [^\s,;&"'<>{{}}\])] | (?!</) {_DELIMITER} (?! \s | \Z | {_DELIMITER} | [\w.%\[\]-]{{1,40}}+ (?:=|:\s) ) )
+    (?: [^\s,;&"'<>{{}}\])]
+      | (?: [,;&] | ["'] (?!{_DELIMITER}) ) (?! [\s"'<] | \Z | [A-Za-z_][\w.%\[\]-]{{0,40}}+ (?:=|:\s) )
+      | (?!</) [<>{{}}\])]{{1,4}}+ (?! [\s"',;&<>{{}}\])] | \Z )
+    )
 """
 _SCHEME = r"(?: (?:basic|bearer|digest|token|apikey|api-key|bot|jwt|key|oauth|splunk|ssws) [ ]++ )"
 _SCHEME_WORD = re.compile(_SCHEME, _FLAGS)
@@ -51,7 +54,7 @@ _VALUE = re.compile(
 )
 _ASSIGN = rf"""
     (?P<closing> {_QUOTE} | \] ){{0,2}}
-    (?P<operator> :[ ](?:str|string|bytes)[ ]=[ ] | [ \t]*+ (?: =>? | :=? | ===? ) (?![=:]) [ \t]*+ )
+    (?P<operator> :[ ](?:str|string|bytes)[ ]=[ ] | [ \t]*+ (?: ===?[ ] | =>? | :(?!:)=? ) [ \t]*+ )
     (?: \s++ (?= ["'\[{{] | (?<=[ \t]) [^\s:]++ \s*+ \Z | (?<=[ \t]) [^\s:]++ \r?\n ) )?
 """
 _AFTER_NAME = re.compile(
@@ -89,7 +92,7 @@ _WORDS_BEFORE_VALUE = re.compile(
 _LIKE_PASSWORD = re.compile(r"(?!\d{4}-\d\d|v?\d+\.\d|\d+[a-z]{1,4}\Z|\w+=|.*@.*\.)(?=.*(?:\d|[!#$@]))\S{4}")
 _QUOTED_PASSWORD = re.compile(r"""[A-Za-z]?\\*+['"][^\s,:)].*['"]""")
 _USER_AND_PASSWORD = re.compile(r"[\w.@-]++:(?!//)\S{4,}+")
-_SENTENCE = re.compile(r"""[A-Za-z][a-z/'-]{0,14}+[.,:;]? [A-Za-z"/][a-z']*+(?![\w=+-])|[45]\d\d [A-Z]""")
+_SENTENCE = re.compile(r"""[A-Za-z][a-z/'-]{0,14}+[.:]? [A-Za-z"/][a-z']*+(?![\w=+-])|[45]\d\d [A-Z]""")
 _FAILED_ACTION = re.compile(r"(?:failed to|unable to|cannot|could not|error) \w++ (?:(?!with|using)\w++ )?\Z", re.I)
 _NOT_A_TOKEN = re.compile(r"""['"]?[^\w\s\[{(|>'"]{0,3}|[45]\d\d""")  # Punctuation, or an HTTP status
 
@@ -100,7 +103,8 @@ _EXPRESSION = re.compile(
     r"""
       (?: await | new ) [ ] \w
     | (?: self | this | settings | request | req | os | process | config ) \. [A-Za-z_.]++ (?![^\s,;()\[])
-    | (?= [A-Za-z]*+ [_.] | (?<=[ ]) | [a-z]++ (?: \(\) | \[['"] ) ) [A-Za-z_] [\w.]{0,80}+ [(\[] (?= .*[)\]] | $ )
+    | (?= [A-Za-z]*+ [_.] | (?<=[ ]) | [a-z]++ (?: \(\) | \[['"] ) ) [A-Za-z_] [\w.]{0,80}+
+      [(\[] (?: $ | (?=[\w*'"(\[{)]) .+? (?<=[)\],(]) (?![^\s,;.]) )
     """,
     re.VERBOSE | re.MULTILINE,
 )
@@ -230,7 +234,7 @@ def _find_assigned_value(text: str, name: str, kind: Kind, before: str, separato
     has_own_line = not before.rpartition("\n")[2].strip() and (is_label or name.isupper())
     if value["word"] and kind is Kind.PASSWORD and (has_own_line or before.endswith(";") or "phrase" in name.lower()):
         words = _MORE_WORDS.match(text, value.end())
-        if words and " -" not in words[0]:
+        if words and " -" not in words[0] and words[0].split()[0] not in ("is", "was", "does", "must"):
             return start, words.end()
     return value.span()
 
