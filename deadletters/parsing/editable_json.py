@@ -4,7 +4,7 @@ Each secret is replaced by a numbered mask that the user can leave in place. Exa
 keys survive the round trip.
 
 An editor must learn nothing about a secret. So after an edit, the walker must again mask every value that was
-restored, and whether an edit is accepted must not depend on those values.
+restored, and nothing that the editor enters is compared with those values.
 """
 
 import difflib
@@ -22,13 +22,15 @@ from django.utils.translation import ngettext
 
 from deadletters.common.text import excerpt
 from deadletters.core.exceptions import field_error
-from queues.core.json_text import MAX_DEPTH, JSONObject, RawJSON, dump_json
+from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json
 from queues.core.masking import Masked, mask
 from queues.core.payloads import exceeds_depth
 from queues.core.redaction import MASK
 
 MAX_DIFF_LINES = 2_000
 MAX_COMPARED_LINES = 5_000
+MAX_VALUES = 100_000
+"""The most values in a payload that is patched, or edited in a browser. Each edit is masked several times."""
 MAX_COPIES = 10
 """How often one mask may be used. Each use stands for a value of any size."""
 
@@ -91,6 +93,15 @@ def parse(text: str, max_depth: int = MAX_DEPTH) -> Any:
 
 def _reject_constant(name: str) -> Any:
     raise ValueError(_("%(name)s is not allowed") % {"name": name})
+
+
+def has_too_many_values(text: str) -> bool:
+    """Return True if a JSON text has more than `MAX_VALUES` values."""
+    if len(text) <= MAX_VALUES:
+        return False
+    reader = JSONReader(text, max_values=MAX_VALUES)
+    reader.read()
+    return reader.gap is Gap.TOO_LARGE
 
 
 def dump_indented(value: Any) -> str:

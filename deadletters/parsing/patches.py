@@ -112,7 +112,7 @@ class Patch:
 
     def apply(self, payload: bytes) -> PatchResult:
         """Patch a JSON payload. Raises `PatchMismatch` unless every operation succeeds."""
-        if len(payload) > MAX_PAYLOAD_BYTES:
+        if len(payload) > MAX_PAYLOAD_BYTES or _is_too_large(payload.decode(errors="replace")):
             raise PatchMismatch(ItemReason.PATCH_TOO_LARGE)
         try:
             before, secrets = editable_json.mask_secrets(editable_json.parse(payload.decode()))
@@ -132,6 +132,10 @@ class Patch:
         except ValidationError as error:
             raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET) from error
         return PatchResult(text=text, before=before, after=after, has_secrets=bool(secrets))
+
+
+def _is_too_large(text: str) -> bool:
+    return len(text) > MAX_PAYLOAD_BYTES or editable_json.has_too_many_values(text)
 
 
 def _invalid(message: str) -> ValidationError:
@@ -173,7 +177,7 @@ def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> A
         # The library's messages quote the payload, so they are not stored.
         raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number) from error
     # Each copy can double the size of the document.
-    if name == "copy" and len(dump_json(document)) > MAX_PAYLOAD_BYTES:
+    if name == "copy" and _is_too_large(dump_json(document)):
         raise PatchMismatch(ItemReason.PATCH_TOO_LARGE)
     return document
 

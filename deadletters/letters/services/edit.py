@@ -87,6 +87,9 @@ def preview(
 ) -> Preview:
     """Validate an edit and return its diffs without saving it. See `edit_payload` for errors."""
     draft = get_draft(dead_letter_id=dead_letter_id, user=user, max_bytes=max_bytes)
+    if editable_json.has_too_many_values(text):
+        message = _("has more than %(limit)s values; edit it from the command line")
+        raise field_error("payload", message % {"limit": f"{editable_json.MAX_VALUES:,}"}, code="too_large")
     value, _payload = _validate_edit(dead_letter_id, draft, text, row_version)
     edited = editable_json.dump_indented(editable_json.mask_new_secrets(value))
     try:

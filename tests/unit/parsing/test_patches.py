@@ -101,6 +101,7 @@ def test_mismatch_names_the_operation(operation):
         (b'{"a": "\xff"}', ItemReason.PATCH_NOT_JSON),
         (b'{"a": 1, "a": 2}', ItemReason.PATCH_DUPLICATE_KEYS),
         pytest.param(b" " * MAX_PAYLOAD_BYTES + b"{}", ItemReason.PATCH_TOO_LARGE, id="large"),
+        pytest.param(b"[" + b"1," * 100_000 + b"1]", ItemReason.PATCH_TOO_LARGE, id="many values"),
     ],
 )
 def test_payload_that_would_not_survive_is_rejected(payload, reason):
