@@ -46,7 +46,7 @@ def test_payload_that_jsonb_rejects_is_preserved(sender, text):
     assert download_payload(letter) == text.encode()
     views = render_all_views(letter)
     for view in ("page", "export", "jsonl"):
-        assert "not the exact bytes" in views[view]
+        assert PLACEHOLDER_KEY not in views[view]
     assert fix_and_recover(letter, handler)
     assert handler.payloads[3:] == [json.loads(text)]
 
@@ -61,7 +61,7 @@ def test_escaped_backslash_before_u0000_is_ordinary_text(sender):
     assert PLACEHOLDER_KEY not in letter.envelope
     assert handler.payloads == [{"note": "a\\u0000b"}] * 3
     assert download_payload(letter) == text.encode()
-    assert "not the exact bytes" not in render_all_views(letter)["page"]
+    assert PLACEHOLDER_KEY not in render_all_views(letter)["page"]
     assert fix_and_recover(letter, handler)
     assert handler.payloads[-1] == {"note": "a\\u0000b"}
 

@@ -88,8 +88,8 @@ def test_nul_payload_is_delivered_exactly(case, register_failing, by_sql):
     assert (letter.cause, letter.attempts_when_dlq) == ("attempts_exhausted", MAX_ATTEMPTS)
     assert bytes(letter.envelope_raw) == download_payload(letter) == NUL.encode()
     views = render_all_views(letter)
-    for view in () if by_sql else ("page", "export", "jsonl"):
-        assert "not the exact bytes" in views[view], view
+    for view in ("page", "export", "jsonl"):
+        assert r"\\x00" in views[view], view
     assert fix_and_recover(letter, handler)
     assert handler.payloads == [json.loads(NUL)] * (MAX_ATTEMPTS + 1)
     assert sent_bytes(handler, letter) == {NUL.encode()}
@@ -103,7 +103,7 @@ def test_escaped_backslash_before_u0000_is_ordinary_text(case, register_failing,
 
     letter = drain_and_check_letter(case)
     assert PLACEHOLDER_KEY not in letter.envelope
-    assert "not the exact bytes" not in render_all_views(letter)["page"]
+    assert PLACEHOLDER_KEY not in render_all_views(letter)["page"]
     assert fix_and_recover(letter, handler)
     assert handler.payloads == [{"note": "a\\u0000b"}] * (MAX_ATTEMPTS + 1)
     assert [json.loads(body) for body in sent_bytes(handler, letter)] == [json.loads(text)]
