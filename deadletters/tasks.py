@@ -22,13 +22,11 @@ from deadletters.models import (
     FailureGroup,
     GroupDelta,
     IdempotencyKey,
-    LetterSearchEntry,
     MessageSuccess,
     PolicyUpdateJob,
     RecoveryRun,
     RunState,
     SourceWorker,
-    SubjectCount,
     SubjectDelta,
 )
 from deadletters.parsing.fingerprints import SQL_VERSION
@@ -41,7 +39,7 @@ from queues.tasks import poll_and_wait, poll_or_merge, queues_task
 
 IMPORT_TASK = "deadletters.import_letters"
 INDEX_SECONDS = 3
-"""Indexing time per run. It is below the default poll interval, so that a large backlog does not delay grouping."""
+"""Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
 SPOOL_INTERVAL_SECONDS = 45
 """Workers import their own spool at once. The periodic import only finds what a stopped worker has left."""
 
@@ -69,6 +67,7 @@ def list_work() -> list[periodic.Work]:
         Work(name="sweep recoveries", function=timeouts.sweep),
         Work(name="apply retention", function=apply_retention),
         Work(name="check alerts", function=check_alerts, seconds=30),
+        Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
         Work(name="clean up letters", function=cleanup, seconds=300),
     ]
 
@@ -93,11 +92,8 @@ def _has_ungrouped() -> Q:
     return (
         Q(Exists(GroupDelta.objects.all()))
         | Q(Exists(DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)))
-        | Q(Exists(SubjectCount.objects.filter(masked_id=None)))
         | Q(Exists(SubjectDelta.objects.all()))
         | Q(Exists(FailureGroup.objects.filter(title="")))
-        | Q(Exists(FailureGroup.objects.filter(search_text=None)))
-        | Q(Exists(LetterSearchEntry.objects.filter(text=None)))
     )
 
 
@@ -123,8 +119,12 @@ def import_letters(connector: Connector) -> bool:
 
 
 def roll_up_counts() -> None:
-    """Assign new letters to groups, roll up the group and subject counts, and update the search index."""
+    """Assign new letters to groups, and roll up the group and subject counts."""
     refingerprint.update_groups()
+
+
+def update_index() -> None:
+    """Mask new and stale letters, groups and subjects for a few seconds. The next tick continues a backlog."""
     search.update_index(INDEX_SECONDS)
 
 

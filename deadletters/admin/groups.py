@@ -1,5 +1,6 @@
 """The admin for failure groups."""
 
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -16,6 +17,7 @@ from deadletters.admin.columns import (
 from deadletters.admin.forms import build_triage_form
 from deadletters.groups.queries import counts
 from deadletters.groups.services import change_group
+from deadletters.letters.descriptions import described
 from deadletters.letters.forms import SETTABLE_STATES, GroupTriageForm
 from deadletters.models import (
     FailureGroup,
@@ -59,6 +61,10 @@ class FailureGroupAdmin(TriageAdmin):
         ),
         "Related records": ("fingerprints_table", "aliases_table", "counts_table", "trend_table", notes_table),
     }  # fmt: skip
+
+    def prepare_rows(self, rows: Sequence[FailureGroup]) -> None:
+        for group in rows:
+            described(group)
 
     def get_search_filter(self, term: str) -> Q:
         groups = GroupFingerprint.objects.filter(fingerprint=term).values_list("group_id", flat=True)[:MAX_RELATED_ROWS]

@@ -1,6 +1,6 @@
 """The admin for dead letters."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from copy import deepcopy
 from typing import Any
 
@@ -23,6 +23,7 @@ from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.actions import TRIAGE_ACTIONS
 from deadletters.letters.forms import LetterTriageForm
+from deadletters.letters.queries.rows import load_error_lines
 from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
@@ -87,6 +88,9 @@ class DeadLetterAdmin(TriageAdmin):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[DeadLetter]:
         return super().get_queryset(request).filter(dead_lettered_at__gte=EARLIEST_TIME)
+
+    def prepare_rows(self, rows: Sequence[DeadLetter]) -> None:
+        load_error_lines(rows)
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return any(self.is_allowed(request, [VIEW, action.permission], obj) for action in TRIAGE_ACTIONS.values())

@@ -28,6 +28,7 @@ from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.groups.queries import counts, sources
+from deadletters.letters.descriptions import described
 from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import (
     AlertKind,
@@ -47,6 +48,7 @@ from deadletters.models import (
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.reasons import StopReason
+from queues.core.redaction import mask_text
 from queues.core.sources import BROKER, SOURCES
 from queues.models import ServiceInstance
 
@@ -252,7 +254,12 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
 def _describe_groups(
     rule: AlertRule, matching: QuerySet[FailureGroup], label: str, get_key: Callable[[FailureGroup], str] | None = None
 ) -> Iterator[Finding]:
-    groups = list(matching[:MAX_FINDINGS])
+    # A rule must not find out how a masked type continues.
+    groups = [
+        described(group)
+        for group in matching[:MAX_FINDINGS]
+        if mask_text(group.message_type).startswith(rule.message_type)
+    ]
     letter_counts = counts.count_by_group([group.pk for group in groups])
     for group in groups:
         yield Finding(

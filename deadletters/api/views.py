@@ -1,7 +1,7 @@
 """The API's endpoints. Each one calls a query or a service. The docstrings of the methods appear in the schema."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from http import HTTPStatus
 from typing import Any
@@ -94,7 +94,7 @@ class LetterList(Endpoint):
             {**export_letters.serialize_row(letter, with_payload=False), "version": letter.row_version}
             for letter in export_queries.load_chunk(page.rows, with_payload=False)
         )
-        return _serialize_page(replace(page, truncated=page.truncated or page.is_indexing), rows)
+        return _serialize_page(page, rows) | {"skipped": list(page.skipped_messages)}
 
 
 class LetterDetail(Endpoint):
@@ -336,7 +336,11 @@ class Receipts(Endpoint):
 
 
 def _serialize_page(page: CursorPage[Any], rows: Iterable[JSON]) -> JSON:
-    return {"results": list(rows), "next": str(page.next) if page.next else None, "truncated": page.truncated}
+    return {
+        "results": list(rows),
+        "next": str(page.next) if page.next else None,
+        "truncated": page.truncated or page.is_indexing,
+    }
 
 
 def _serialize_letter(dead_letter_id: UUID) -> JSON:

@@ -173,7 +173,8 @@ def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[
         recent_ids = actions.order_by(*_NEWEST_FIRST).values("id")[:SCAN_LIMIT]
         actions = OperatorAction.objects.filter(condition, id__in=recent_ids)
     if filters.q and not filters.exact_id:
-        # Entries cannot be rewritten when the masking rules change, so check each match against the current rules.
+        # Entries cannot be rewritten when the masking rules change, so each reason is masked again. SQL must not
+        # compare the stored reasons first, because the time would show whether a newly masked value matches.
         reasons = actions.values_list("reason", flat=True).distinct()
         actions = actions.filter(
             reason__in=[reason for reason in reasons if filters.q.casefold() in mask_text(reason).casefold()]
@@ -212,7 +213,7 @@ def _get_unindexed_condition(filters: AuditFilter) -> Q:
     elif filters.target:
         condition &= Q(**{f"{_TARGET_COLUMNS[filters.target]}__isnull": False})
     if filters.q and not filters.exact_id:
-        condition &= Q(reason__icontains=filters.q)
+        condition &= ~Q(reason="")
     return condition
 
 

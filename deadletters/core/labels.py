@@ -7,8 +7,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, gettext_noop, ngettext
 
 from deadletters.common.text import escape_controls
-from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryOutcome, RunKind, RunState
-from queues.core.redaction import mask_and_truncate, mask_text
+from deadletters.models import GroupState, ItemState, RecoveryOutcome, RunKind, RunState
+from queues.core.redaction import mask_and_truncate
 from queues.models import Source
 
 _CHOICE_LABELS = {
@@ -172,13 +172,8 @@ def display_name(text: str) -> str:
 
     A name that is only whitespace is quoted, so that a link to it stays visible.
     """
-    name = escape_controls(mask_and_truncate(text, MAX_NAME))
+    name = escape_controls(mask_and_truncate(str(text), MAX_NAME))  # A label may be a lazy translation.
     return f'"{name}"' if text.isspace() else name
-
-
-def group_title(group: FailureGroup) -> str:
-    """Return a group's masked title, falling back to its sample error line."""
-    return mask_text(group.title or group.sample_line or "") or _("Error without a message")
 
 
 def letter_count(count: int) -> str:

@@ -15,9 +15,12 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.filters.fields import MAX_NAME, MAX_TEXT, ChoiceField, TextField, TimeField, parse_time
 from deadletters.filters.pagination import AnyCursor, Cursor
+from queues.core.redaction import mask_text
 
 SIZES = (25, 50, 100)
 DEFAULT_SIZE = 50
+EXACT_TERMS = ("type", "source", "destination", "perspective", "generation", "owner")
+"""The terms that queries compare with a whole value that is stored unmasked."""
 
 
 def term(form_field: TextField) -> Any:
@@ -165,6 +168,15 @@ class ListFilter:
     def is_empty(self) -> bool:
         """True if the filter matches every row."""
         return not self.terms
+
+    @property
+    def names_secret(self) -> bool:
+        """True if an exact term has a value that pages would mask.
+
+        Such a filter must match nothing, without reading any row, because a match would confirm a guess. Any other
+        value can equal only a stored value that pages show in full.
+        """
+        return any(mask_text(value) != value for name in EXACT_TERMS if (value := getattr(self, name, "")))
 
     def query(self, **changes: str) -> str:
         """Return the canonical query string, without "?".

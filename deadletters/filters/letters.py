@@ -27,6 +27,7 @@ from deadletters.filters.fields import (
 )
 from deadletters.filters.pagination import Cursor
 from queues.core.outcomes import Cause, FailureReason
+from queues.core.redaction import mask_subject
 
 # These map the values used in URLs and searches to the values stored in `wh_dead_letters`.
 STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4, "redelivered": 5}
@@ -39,6 +40,7 @@ OTHER_SOURCES = "other"
 """The `source` value that selects every source not in `SOURCES`. Other programs can store any source name."""
 
 AGAIN = {"yes": _("Yes")}
+SEARCHABLE = {"yes": _("Yes"), "no": _("No")}
 
 
 def reason_name(number: int) -> str:
@@ -134,14 +136,17 @@ class LetterFilter(TimeRangeFilter):
         )
     )
     generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the message failed")))
-    payload: str = term(TextField(label=_("Payload"), help_text=_("Text in a recent payload"), min_length=3))
+    payload: str = term(TextField(label=_("Payload"), help_text=_("Text in the payload"), min_length=3))
     attribute: str = term(
         PatternField(
             r"!(payload|header)[.\[][^=]+|(payload|header)[.\[=].+",
             label=_("Attribute"),
-            help_text=_("Field of a recent payload, such as payload.country=CH"),
+            help_text=_("Field of the payload, such as payload.country=CH"),
             error_messages={"invalid": _("Enter payload.field=value, header.name=value or !payload.field.")},
         )
+    )
+    searchable: str = term(
+        ChoiceField(SEARCHABLE, label=_("Searchable"), help_text=_("Whether the whole payload can be searched"))
     )
     q: str = term(TextField(label=_("Text"), help_text=_("Error text or an ID")))
 
@@ -151,8 +156,18 @@ class LetterFilter(TimeRangeFilter):
 
     @property
     def reads_payloads(self) -> bool:
-        """True if the filter has to load payloads, which limits it to the newest letters."""
-        return bool(self.payload or self.attribute)
+        """True if the filter reads the stored payload of each letter that the other terms select."""
+        return bool(self.payload or self.attribute or self.searchable)
+
+    @property
+    def search_text(self) -> str:
+        """The text to search for in errors and types. It is empty if `q` is an ID."""
+        return "" if self.exact_id else self.q
+
+    @property
+    def names_secret(self) -> bool:
+        subject = self.subject_pair
+        return super().names_secret or (subject is not None and mask_subject(*subject) != subject[1])
 
     @property
     def reason_number(self) -> int | None:

@@ -114,6 +114,7 @@ class CursorPage(Generic[Row_co]):
         is_capped: Counting stopped at a limit, so `total` is a lower bound.
         truncated: The query scanned only part of the table, so it may have missed matching rows.
         scan_limit: Maximum number of rows that such a scan examines.
+        is_indexing: This is a search, and some rows have not been indexed yet.
     """
 
     rows: Sequence[Row_co]
@@ -122,6 +123,7 @@ class CursorPage(Generic[Row_co]):
     is_capped: bool = False
     truncated: bool = False
     scan_limit: int | None = None
+    is_indexing: bool = False
 
 
 @contextmanager

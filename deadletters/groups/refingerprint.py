@@ -127,13 +127,12 @@ def _prepare_target(
                     alias.save()
         else:
             target = source
-            sample = DeadLetter.objects.only("error_line", "message_type", "dead_lettered_at").get(pk=sample_id)
+            sample = DeadLetter.objects.only("message_type", "dead_lettered_at").get(pk=sample_id)
             if source.fingerprints.exclude(version=SQL_VERSION).exists():
                 target = copy(source)
                 target.group_id = uuid4()
                 target.first_seen_at = target.last_seen_at = sample.dead_lettered_at
             target.sample_letter_id = sample_id
-            target.sample_line = sample.error_line
             target.message_type = sample.message_type
             target.save()
             rollup.describe_group(target)

@@ -8,14 +8,12 @@ from django.db import connection, transaction
 from django.db.models import Exists, OuterRef
 from django.db.models.functions import Now
 
+from deadletters.letters import descriptions
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupHour, GroupState, HourlyTotal, MinuteTotal
-from deadletters.parsing.fingerprints import MAX_TITLE_LENGTH, SQL_VERSION, compute_fingerprint
-from queues.core.outcomes import FailureReason
-from queues.core.redaction import mask_text
+from deadletters.parsing.fingerprints import SQL_VERSION
 
 DELTA_BATCH_SIZE = 20_000
 DESCRIBE_BATCH_SIZE = 200
-MAX_SAMPLE_LENGTH = 500
 TREND_RETENTION = timedelta(days=90)
 MINUTE_RETENTION = timedelta(hours=2)
 NEW_GROUP_PERIOD = timedelta(hours=24)
@@ -58,17 +56,8 @@ def describe_new_groups() -> int:
 
 def describe_group(group: FailureGroup) -> None:
     """Save a group's title, pattern, location and sample message, all derived from its masked sample error."""
-    sample = DeadLetter.objects.filter(pk__in=[group.sample_letter_id])
-    purged_sample = (group.sample_line, "", FailureReason.UNKNOWN)
-    text, cause, reason = sample.values_list("error_text", "cause", "failure_reason").first() or purged_sample
-    error = compute_fingerprint(text and mask_text(text), cause=cause or "", reason=reason)
-    # An error without an exception type is titled with a real message, which is easier to read than its pattern.
-    is_pattern = error.message and error.title == error.pattern[:MAX_TITLE_LENGTH]
-    group.title = error.message[:MAX_TITLE_LENGTH] if is_pattern else error.title
-    group.pattern = error.pattern
-    group.location = error.location
-    group.sample_message = error.message[:MAX_SAMPLE_LENGTH]
-    group.save(update_fields=["title", "pattern", "location", "sample_message"])
+    descriptions.describe(group)
+    group.save(update_fields=[*descriptions.FIELDS, "rules_version"])
 
 
 def replace_samples(group_ids: Sequence[UUID]) -> None:

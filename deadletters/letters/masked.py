@@ -7,7 +7,8 @@ processed is hidden, and `MaskedJSON.hidden_reason` says why.
 import codecs
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cache, cached_property
+from hashlib import sha256
 from typing import Any
 
 from django.db.models import BinaryField, Case, Expression, F, Func, JSONField, QuerySet, TextField, Value, When
@@ -15,10 +16,13 @@ from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Coalesce, Left, Substr
 
 from deadletters.models import DeadLetter
-from deadletters.parsing.decoders import decode_body
+from deadletters.parsing.decoders import decode_body, describe_decoders
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.masking import MaskedJSON, mask_json
-from queues.core.redaction import mask_and_truncate
+from queues.core.masking import WALKER_VERSION, MaskedJSON, mask_json
+from queues.core.redaction import get_rules_version, mask_and_truncate
+
+VERSION = 1
+"""Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
 
 MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 """How much of a payload is read. The rest is hidden."""
@@ -64,6 +68,16 @@ class MaskedLetter:
     def headers(self) -> dict[str, Any]:
         headers = self.metadata.get("headers")
         return headers.value if headers and isinstance(headers.value, dict) else {}
+
+
+def get_view_version() -> str:
+    """Return a short hash that changes whenever a letter's view could. It is the same in every process."""
+    return _hash_versions(get_rules_version(), describe_decoders())
+
+
+@cache
+def _hash_versions(rules: str, decoders: str) -> str:
+    return sha256(f"{VERSION} {WALKER_VERSION} {rules} {decoders}".encode()).hexdigest()[:12]
 
 
 def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_BYTES) -> QuerySet[DeadLetter]:

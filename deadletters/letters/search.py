@@ -1,175 +1,274 @@
-"""The search index: masked copies of the text that users can search.
+"""Store the masked text that queries need: for letters, groups and subjects.
 
-Searching the original text would let a user guess a masked secret one character at a time. Searches therefore read
-only `LetterSearchEntry.text`, `FailureGroup.search_text` and `SubjectCount.masked_id`. These columns are NULL
-and match nothing until this module fills them in.
-
-The triggers in `sql/search.sql` reset them when the original changes, so the index also covers rows written with
-plain SQL, and masking never delays a move.
+Each row records the `rules_version` with which it was masked, and readers ignore rows of any other version. The
+triggers in `sql/search.sql` reset a row when its original changes, so this also covers plain SQL. Periodic work then
+masks the row, so masking never delays a move.
 """
 
-import re
 import time
+import unicodedata
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+from uuid import UUID
 
-from django.contrib.postgres.expressions import ArraySubquery
-from django.db import transaction
-from django.db.models import BooleanField, F, Func, OuterRef, QuerySet, Subquery
-from django.db.models.functions import Left
+from django.db import DataError, OperationalError, transaction
+from django.db.models import Exists, Func, IntegerField, Q, QuerySet, Subquery, TextField, Value
+from django.db.models.functions import Coalesce, Left, Now
+from django.db.models.lookups import Exact
+from psycopg import errors
 
-from deadletters.models import DeadLetter, FailureGroup, LetterSearchEntry, SubjectCount
-from deadletters.parsing.error_lines import MAX_LINE_LENGTH, mask_error_line, mask_other_error_lines
-from queues.core.redaction import mask_subject, mask_text
+from deadletters.common.text import escape_controls, make_storable
+from deadletters.letters import descriptions
+from deadletters.letters.masked import MAX_FIELD_LENGTH, get_view_version, mask_letter, with_contents
+from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, SubjectCount
+from deadletters.models.search import OUTDATED, PENDING
+from deadletters.parsing.attributes import ROOTS, extract_attributes
+from deadletters.parsing.error_lines import get_error_line, mask_error_line, mask_other_error_lines
+from queues.core.logs import get_logger
+from queues.core.redaction import MASK, mask_and_truncate, mask_subject
+
+log = get_logger(__name__)
 
 BATCH_SIZE = 500
-
-# Lengths in characters. Far more text is masked than is kept, because a truncated secret may not be recognised.
-MAX_INPUT_LENGTH = 64_000
+LETTERS_PER_QUERY = 50
+STORED_BYTES_PER_QUERY = 256 * 1024
+"""Limits the letters that are in memory at once. It is low because PostgreSQL may have compressed them 100 to 1."""
 MAX_INDEXED_LENGTH = 1_000
+"""Characters that are searchable in each error line, message type, subject ID and field of a group."""
+TAKEOVER_DELAY = timedelta(minutes=5)
+"""How long newer rules must have been unused before a worker with older rules rebuilds rows, as after a rollback."""
 
-# A search term is common if more than FEW_MATCHES letters contain it, and at least PAGE_MATCHES of them are among the
-# newest RECENT_LETTERS letters.
-FEW_MATCHES = 1_000
-PAGE_MATCHES = 50
-RECENT_LETTERS = 50_000
-
-# `sample_line` is left out because SQL truncates it before it can be masked.
-GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
+_MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount)
+_ENTRY_FIELDS = ("rules_version", "error_line", "text", "payload", "hidden_reason", "attributes", "is_incomplete")
+_GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
 
 
-class EqualsAny(Func):
-    """The SQL condition `value = ANY(array)`."""
-
-    arity = 2
-    arg_joiner = " = ANY("
-    template = "%(expressions)s)"
-    output_field = BooleanField()
+def fold(text: str) -> str:
+    """Return the form in which text is stored and searched: escaped as on a page, and without case."""
+    return unicodedata.normalize("NFC", escape_controls(text).casefold())
 
 
-def can_use_index(term: str) -> bool:
-    """Return True if the term has three consecutive letters or digits, which a trigram index needs."""
-    return re.search(r"[^\W_]{3}", term) is not None
+def get_current_entries() -> QuerySet[LetterSearchEntry]:
+    """Return the entries that may be used."""
+    return LetterSearchEntry.objects.filter(rules_version=get_view_version())
 
 
-def filter_letters(letters: QuerySet[DeadLetter], term: str) -> QuerySet[DeadLetter]:
-    """Keep the letters whose masked error line or message type contains the term, ignoring case."""
-    term = term.lower()
-    matches = LetterSearchEntry.objects.filter(text__contains=term).values("pk")
-    if not can_use_index(term) or _is_common(term):
-        return letters.filter(pk__in=matches)
-
-    # The planner assumes that matches are spread evenly over time, so it would walk through every newer letter to
-    # reach an old incident. Comparing with an array makes it start from the trigram index.
-    return letters.filter(EqualsAny(F("pk"), ArraySubquery(matches)))
+def get_stale(model: Any) -> QuerySet[Any]:
+    """Return the rows of `LetterSearchEntry`, `FailureGroup` or `SubjectCount` that must not be used."""
+    version = get_view_version()
+    rows: QuerySet[Any] = model.objects.filter(Q(rules_version__lt=version) | Q(rules_version__gt=version))
+    return rows
 
 
-def _is_common(term: str) -> bool:
-    """Return True if reading the newest letters fills a page sooner than sorting every match would."""
-    if LetterSearchEntry.objects.filter(text__contains=term)[: FEW_MATCHES + 1].count() <= FEW_MATCHES:
-        return False
-    recent = DeadLetter.objects.newest_first()
-    if cutoff := recent.values_list("dead_lettered_at", flat=True)[RECENT_LETTERS:].first():
-        recent = recent.filter(dead_lettered_at__gt=cutoff)
-    text = Subquery(LetterSearchEntry.objects.filter(pk=OuterRef("pk")).values("text"))
-    return recent.alias(text=text).filter(text__contains=term).values("pk")[:PAGE_MATCHES].count() == PAGE_MATCHES
+def has_stale_rows(*models: Any) -> bool:
+    """Return True if a row of these models, or by default of any, is waiting to be masked."""
+    return any(model.objects.filter(is_waiting(model)).exists() for model in models or _MODELS)
 
 
-def has_unindexed_letters() -> bool:
-    """Return True if some letters are not searchable yet."""
-    return LetterSearchEntry.objects.filter(text=None).exists()
-
-
-def has_pending_rows() -> bool:
-    """Return True if any letter, group or subject is waiting to be indexed."""
-    return (
-        has_unindexed_letters()
-        or FailureGroup.objects.filter(search_text=None).exists()
-        or SubjectCount.objects.filter(masked_id=None).exists()
-    )
+def is_waiting(*models: Any) -> Q:
+    """Return the condition of `has_stale_rows`. It reads only the two ends of an index, whatever the statistics say."""
+    version = Value(get_view_version())
+    condition = Q()
+    for model in models or _MODELS:
+        for order in ("rules_version", "-rules_version"):
+            end = Subquery(model.objects.order_by(order).values("rules_version")[:1])
+            condition |= ~Q(Exact(Coalesce(end, version, output_field=TextField()), version))
+        if model is FailureGroup:
+            condition |= Q(Exists(FailureGroup.objects.filter(search_text=None)))
+    return condition
 
 
 def update_index(seconds: float = 60) -> int:
-    """Index pending letters, groups and subjects, and return the number of rows indexed.
+    """Mask stale rows for about `seconds`, and return their number. New and changed rows come before a rebuild.
 
-    No new round of batches starts after `seconds`. Locked rows are left for a later call, so several processes can
-    run this at once.
+    Locked rows are left for a later call.
     """
     deadline = time.monotonic() + seconds
+    steps = ((FailureGroup, _index_groups), (SubjectCount, _index_subjects), (LetterSearchEntry, _index_letters))
+    may_rebuild = _register_version()
     total = 0
-    while indexed := _index_letters() + _index_groups() + _index_subjects():
-        total += indexed
-        if time.monotonic() >= deadline:
-            break
-    return total
+    while True:
+        total_before = total
+        for position, (model, index_rows) in enumerate(steps):
+            if keys := _find_batch(model, may_rebuild=may_rebuild):
+                # Each kind of row has a share of the time, so that a backlog of one does not keep the others waiting.
+                now = time.monotonic()
+                total += index_rows(keys, now + (deadline - now) / (len(steps) - position))
+        if total == total_before or time.monotonic() >= deadline:
+            return total
 
 
 def clear_index() -> None:
-    """Mark every row as pending, for example after the masking rules have changed."""
-    # Short transactions keep moves and roll-ups from waiting for these row locks.
-    for model, key, field in (
-        (LetterSearchEntry, "dead_letter_id", "text"),
-        (FailureGroup, "group_id", "search_text"),
-        (SubjectCount, "subject_key", "masked_id"),
-    ):
+    """Mark every row as stale, and give this process's rules precedence over any others."""
+    IndexVersion.objects.filter(rules_version=get_view_version()).delete()
+    _register_version()
+    for model in _MODELS:
+        key = _get_key(model)
         remaining = all_keys = model.objects.order_by(key).values_list(key, flat=True)
+        # Short transactions keep moves and roll-ups from waiting for these row locks.
         while keys := list(remaining[:BATCH_SIZE]):
-            model.objects.filter(**{f"{key}__in": keys}).update(**{field: None})
+            model.objects.filter(**{f"{key}__in": keys}).exclude(rules_version=PENDING).update(rules_version=OUTDATED)
             remaining = all_keys.filter(**{f"{key}__gt": keys[-1]})
 
 
-@transaction.atomic
-def _index_letters() -> int:
-    # Entries are locked before their letters are read. A concurrent change to a letter then waits in its trigger
-    # and resets the entry after this transaction, so outdated text never stays in the index.
+def build_entries(letter_ids: Sequence[UUID], deadline: float) -> Iterator[LetterSearchEntry]:
+    """Yield unsaved entries for the letters that still exist: at least one, and more until the monotonic deadline."""
+    columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
+    size = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
+    batches: list[list[UUID]] = []
+    batch_bytes = 0
+    sizes = dict(DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", size))
+    for letter_id, stored_bytes in ((pk, sizes[pk]) for pk in letter_ids if pk in sizes):
+        batch_bytes += stored_bytes
+        if not batches or len(batches[-1]) == LETTERS_PER_QUERY or batch_bytes > STORED_BYTES_PER_QUERY:
+            batches.append([])
+            batch_bytes = stored_bytes
+        batches[-1].append(letter_id)
+    for batch in batches:
+        for entry in _build_batch(batch):
+            yield entry
+            if time.monotonic() >= deadline:
+                return
+
+
+def _find_batch(model: Any, *, may_rebuild: bool) -> list[Any]:
+    """Return the keys of new and changed rows, followed by those that other rules have masked."""
+    # The ordering makes the planner use the index, even while its statistics say that most rows are stale.
+    rows = model.objects.order_by("-rules_version").values_list(_get_key(model), flat=True)
     pending = (
-        LetterSearchEntry.objects.filter(text=None).order_by("-dead_letter_id").select_for_update(skip_locked=True)
+        rows.filter(search_text=None).order_by() if model is FailureGroup else rows.filter(rules_version__lte=PENDING)
     )
-    letters = DeadLetter.objects.filter(pk__in=list(pending.values_list("pk", flat=True)[:BATCH_SIZE]))
-    rows = letters.values_list(
-        "pk", "error_line", Left("error_text", MAX_INPUT_LENGTH), Left("message_type", MAX_INPUT_LENGTH)
-    )
-    texts, error_lines = {}, {}
-    for letter_id, stored_line, error, message_type in rows:
-        line = mask_error_line(error or "", MAX_INPUT_LENGTH)
-        lines = [
-            *dict.fromkeys([line, *mask_other_error_lines(error or "", MAX_INPUT_LENGTH)]),
-            mask_text(message_type),
-        ]
-        texts[letter_id] = "\n".join(text[:MAX_INDEXED_LENGTH] for text in lines).lower()
-        if error is not None and stored_line != line[:MAX_LINE_LENGTH]:
-            error_lines[letter_id] = line[:MAX_LINE_LENGTH]
+    keys = list(pending[:BATCH_SIZE])
+    if may_rebuild:
+        keys += rows.filter(rules_version__gt=get_view_version())[: BATCH_SIZE - len(keys)]
+        keys += rows.filter(rules_version__lt=get_view_version())[: BATCH_SIZE - len(keys)]
+    return list(dict.fromkeys(keys))
 
-    # Other writers lock the letter before its entry, so waiting for a letter here could deadlock.
-    outdated = list(DeadLetter.objects.filter(pk__in=error_lines).only("pk").select_for_update(skip_locked=True))
-    for letter in outdated:
-        letter.error_line = error_lines.pop(letter.pk)
-    DeadLetter.objects.bulk_update(outdated, ["error_line"])
-    for locked_id in error_lines:
-        del texts[locked_id]
 
-    entries = [LetterSearchEntry(dead_letter_id=letter_id, text=text) for letter_id, text in texts.items()]
-    # An upsert is much faster than the CASE expression of bulk_update().
-    LetterSearchEntry.objects.bulk_create(
-        entries, update_conflicts=True, unique_fields=["dead_letter_id"], update_fields=["text"]
+def _get_key(model: Any) -> str:
+    return "subject_key" if model is SubjectCount else "pk"
+
+
+def _register_version() -> bool:
+    """Record that this process's rules are in use. Return False if rules that appeared later are in use too."""
+    versions = IndexVersion.objects
+    current = IndexVersion(rules_version=get_view_version())
+    versions.bulk_create(
+        [current], update_conflicts=True, unique_fields=["rules_version"], update_fields=["last_used_at"]
     )
-    return len(entries)
+    first_used_at = versions.filter(pk=current.pk).values("first_used_at")
+    return not versions.filter(first_used_at__gt=first_used_at, last_used_at__gt=Now() - TAKEOVER_DELAY).exists()
+
+
+def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
+    # Nothing is locked while letters are masked. `reset_at` is read first, so it shows any later change to a letter.
+    entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
+    unchanged = set(entries)
+    built = {entry.pk: entry for entry in build_entries(letter_ids, deadline)}
+    with transaction.atomic():
+        unchanged &= set(entries.filter(pk__in=built).select_for_update(skip_locked=True))
+        # An upsert is much faster than the CASE expression of bulk_update().
+        LetterSearchEntry.objects.bulk_create(
+            [built[letter_id] for letter_id, _reset_at in unchanged],
+            update_conflicts=True,
+            unique_fields=["dead_letter_id"],
+            update_fields=_ENTRY_FIELDS,
+        )
+    if not built:  # The letters were truncated, or deleted while the triggers were disabled.
+        orphans = LetterSearchEntry.objects.filter(pk__in=letter_ids)
+        return orphans.exclude(pk__in=DeadLetter.objects.filter(pk__in=letter_ids).values("pk")).delete()[0]
+    return len(unchanged)
+
+
+def _build_batch(letter_ids: Sequence[UUID]) -> Iterator[LetterSearchEntry]:
+    rows = with_contents(DeadLetter.objects.filter(pk__in=letter_ids).only("source_table", "message_type"))
+    try:
+        with transaction.atomic():
+            letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
+    except (DataError, OperationalError) as error:
+        if not isinstance(error.__cause__, errors.DataError | errors.ProgramLimitExceeded | errors.StatementTooComplex):
+            raise
+        if len(letter_ids) == 1:
+            yield _build_hidden_entry(letter_ids[0], error)
+        else:
+            for letter_id in letter_ids:
+                yield from _build_batch([letter_id])
+        return
+    for letter in filter(None, map(letters.get, letter_ids)):
+        letter.error_text = letter.error_start
+        try:
+            entry = _build_entry(letter)
+        except Exception as error:
+            entry = _build_hidden_entry(letter.pk, error)
+        yield entry
+
+
+def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
+    view = mask_letter(letter)
+    error, payload = view.error or "", view.payload
+    lines = [mask_error_line(error), *mask_other_error_lines(error, MAX_INDEXED_LENGTH)]
+    lines.append(mask_and_truncate(letter.message_type, MAX_INDEXED_LENGTH))
+    attributes = extract_attributes(payload, view.metadata)
+    return LetterSearchEntry(
+        dead_letter_id=letter.pk,
+        rules_version=get_view_version(),
+        error_line=get_error_line(view.error),
+        text=fold("\n".join(line[:MAX_INDEXED_LENGTH] for line in dict.fromkeys(lines))),
+        payload="" if payload.is_hidden else fold(payload.text),
+        hidden_reason=make_storable(payload.hidden_reason),
+        attributes=sorted(attributes),
+        is_incomplete=not attributes >= ROOTS,
+    )
+
+
+def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
+    name = type(error).__name__  # The message could quote the letter.
+    log.error("letter_not_indexed", dead_letter_id=str(letter_id), error=name)
+    return LetterSearchEntry(
+        dead_letter_id=letter_id,
+        rules_version=get_view_version(),
+        error_line=f"{MASK} (hidden: masking failed)",
+        text="",
+        payload="",
+        hidden_reason=f"Masking failed with {name}.",
+        attributes=[],
+        is_incomplete=True,
+    )
+
+
+def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
+    indexed = 0
+    for group_id in group_ids:
+        # One transaction for each group, because the roll-up waits for its lock.
+        with transaction.atomic(), suppress(FailureGroup.DoesNotExist):
+            group = FailureGroup.objects.select_for_update(skip_locked=True, no_key=True).get(pk=group_id)
+            descriptions.refresh(group)
+            texts = (mask_and_truncate(getattr(group, name) or "", MAX_INDEXED_LENGTH) for name in _GROUP_FIELDS)
+            group.search_text = fold("\n".join(texts))
+            group.save(update_fields=[*descriptions.FIELDS, "rules_version"])  # A trigger resets the search text.
+            group.save(update_fields=["search_text"])
+            indexed += 1
+        if time.monotonic() >= deadline:
+            break
+    return indexed
 
 
 @transaction.atomic
-def _index_groups() -> int:
-    pending = FailureGroup.objects.filter(search_text=None).select_for_update(skip_locked=True, no_key=True)
-    groups = list(pending[:BATCH_SIZE])
-    for group in groups:
-        group.sample_message = mask_text(group.sample_message)  # The masking rules may have changed.
-        group.search_text = "\n".join(mask_text(getattr(group, field) or "") for field in GROUP_FIELDS).lower()
-    return FailureGroup.objects.bulk_update(groups, ["sample_message", "search_text"])
-
-
-@transaction.atomic
-def _index_subjects() -> int:
-    subjects = list(SubjectCount.objects.filter(masked_id=None).select_for_update(skip_locked=True)[:BATCH_SIZE])
-    for subject in subjects:
+def _index_subjects(subject_keys: Sequence[UUID], deadline: float) -> int:
+    subjects = []
+    stale = SubjectCount.objects.filter(subject_key__in=subject_keys).exclude(rules_version=get_view_version())
+    for subject in stale.select_for_update(skip_locked=True):
         subject.masked_id = mask_subject(subject.type, subject.id)[:MAX_INDEXED_LENGTH]
+        subject.rules_version = get_view_version()
+        subjects.append(subject)
+        if time.monotonic() >= deadline:
+            break
     SubjectCount.objects.bulk_create(
-        subjects, update_conflicts=True, unique_fields=["subject_key", "recovery_status"], update_fields=["masked_id"]
+        subjects,
+        update_conflicts=True,
+        unique_fields=["subject_key", "recovery_status"],
+        update_fields=["masked_id", "rules_version"],
     )
     return len(subjects)

@@ -39,7 +39,7 @@ from deadletters.models.recovery import (
     RunState,
 )
 from deadletters.models.rights import SourceLimit
-from deadletters.models.search import LetterSearchEntry
+from deadletters.models.search import IndexVersion, LetterSearchEntry
 from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
 
@@ -66,6 +66,7 @@ __all__ = [
     "GroupState",
     "HourlyTotal",
     "IdempotencyKey",
+    "IndexVersion",
     "ItemState",
     "LegalHold",
     "LetterSearchEntry",

@@ -16,6 +16,7 @@ from django.urls import reverse
 from django.utils.translation import gettext_lazy
 
 from deadletters.models.letters import Disposition, RecoveryStatus
+from deadletters.models.search import PENDING
 from queues.models import Source
 
 
@@ -44,7 +45,9 @@ class FailureGroup(models.Model):
         held_sources, muted_sources, fixed_sources: If a user with limited permissions held, muted or marked the group
             as fixed, the sources whose letters that decision covers. NULL for every source.
         row_version: A counter for optimistic locking.
-        search_text: Masked, lower-case text for searches. NULL until the group is indexed.
+        rules_version: The masking rules under which the title, pattern, location and sample were derived. Show those
+            fields only through `letters.descriptions.described`.
+        search_text: Masked, folded text for searches. NULL until the group is indexed.
     """
 
     group_id = models.UUIDField(primary_key=True)
@@ -77,6 +80,7 @@ class FailureGroup(models.Model):
     muted_sources = ArrayField(models.TextField(), null=True, editable=False)
     fixed_sources = ArrayField(models.TextField(), null=True, editable=False)
     row_version = models.IntegerField(db_default=1)
+    rules_version = models.TextField(db_default=PENDING, editable=False)
     search_text = models.TextField(null=True, editable=False)
 
     class Meta:
@@ -109,6 +113,7 @@ class FailureGroup(models.Model):
             # For groups that the roll-up task has yet to give a title.
             models.Index(name="deadletters_groups_untitled", fields=["group_id"], condition=Q(title="")),
             models.Index(name="deadletters_groups_unindexed", fields=["group_id"], condition=Q(search_text=None)),
+            models.Index(name="deadletters_groups_version", fields=["rules_version"]),
         ]
 
     def __str__(self) -> str:

@@ -68,6 +68,8 @@ class DeadLetter(models.Model):
     Attributes:
         source_id: The message's id in `source_table`.
         generation: The build that was running when the message failed.
+        error_line: The start of `error_text`. SQL truncates it, so it cannot be masked reliably and is never shown.
+            `letters.queries.rows.load_error_lines` replaces it in memory.
         cycle: The message's delivery cycle. It starts at 1, and each recovery increments it.
         envelope: The payload under `event_data`. For one that is not JSON, `decoded` may hold a worker's view of it.
         envelope_raw: The exact payload bytes, if jsonb cannot represent them.

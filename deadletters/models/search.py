@@ -1,22 +1,67 @@
-"""The search index for letters."""
+"""The stored, masked view of each letter, which searches read instead of the original."""
 
+from django.contrib.postgres.fields import ArrayField
 from django.db import models
+from django.db.models.functions import Now
+
+PENDING = ""
+"""The `rules_version` of a row that has not been masked since it was created or its original changed."""
+OUTDATED = "0"
+"""The `rules_version` of a row that is to be rebuilt, after the pending rows, although its original is unchanged."""
 
 
 class LetterSearchEntry(models.Model):
-    """A letter's searchable text, masked and in lower case. `text` is NULL until the letter is indexed.
+    """What queries need from a letter's masked view. Only rows with the current `rules_version` may be used.
 
-    This is a separate table so that moves and status changes do not have to update a trigram index. That index and
-    the triggers that create and delete entries are in `sql/search.sql`.
+    This is a separate table so that moves and status changes do not have to update a trigram index. The triggers that
+    create, reset and delete entries are in `sql/search.sql`, and `letters.search` fills them in.
+
+    Attributes:
+        reset_at: When the original last changed. An entry that was built from an earlier original is not saved.
+        error_line: The line by which lists show the error.
+        text: The error lines and the message type, folded for searching.
+        payload: The payload as JSON text, folded for searching.
+        hidden_reason: Why all or part of the payload is hidden, or "" if `payload` is complete.
+        attributes: See `parsing.attributes`.
+        is_incomplete: The payload or the headers are hidden in any part, or too large for `attributes`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
+    rules_version = models.TextField(db_default=PENDING)
+    reset_at = models.DateTimeField(db_default=Now())
+    error_line = models.TextField(null=True)
     text = models.TextField(null=True)
+    payload = models.TextField(null=True)
+    hidden_reason = models.TextField(db_default="")
+    attributes = ArrayField(models.TextField(), null=True)
+    is_incomplete = models.BooleanField(db_default=False)
 
     class Meta:
         db_table = "deadletters_search_entries"
         required_db_vendor = "postgresql"
         verbose_name_plural = "letter search entries"
         indexes = [
-            models.Index(name="deadletters_search_pending", fields=["dead_letter_id"], condition=models.Q(text=None))
+            models.Index(name="deadletters_search_version", fields=["rules_version"]),
+            # For reporting the letters that a search has skipped.
+            models.Index(
+                name="deadletters_search_incomplete",
+                fields=["dead_letter_id"],
+                condition=models.Q(is_incomplete=True),
+            ),
         ]
+
+
+class IndexVersion(models.Model):
+    """A version of the masking rules with which a worker has rebuilt entries.
+
+    Workers with different rules would undo each other's work, so the version that appeared last takes precedence.
+    """
+
+    rules_version = models.TextField(primary_key=True)
+    first_used_at = models.DateTimeField(db_default=Now())
+    last_used_at = models.DateTimeField(db_default=Now())
+
+    class Meta:
+        db_table = "deadletters_index_versions"
+        required_db_vendor = "postgresql"
+        default_permissions = ()

@@ -5,6 +5,7 @@ from django.db.models import Q
 from django.db.models.functions import Now
 
 from deadletters.models.letters import DeadLetter, RecoveryStatus
+from deadletters.models.search import PENDING
 
 
 class DeadLetterSubject(models.Model):
@@ -39,7 +40,8 @@ class SubjectCount(models.Model):
     recovery_status = models.SmallIntegerField(choices=RecoveryStatus)
     type = models.TextField()
     id = models.TextField()
-    masked_id = models.TextField(null=True)  # Searched instead of `id`. NULL until the subject is indexed.
+    masked_id = models.TextField(null=True)  # Searched instead of `id`, while `rules_version` is current.
+    rules_version = models.TextField(db_default=PENDING)
     n = models.BigIntegerField(db_default=0)
     last_seen_at = models.DateTimeField(db_default=Now())
 
@@ -47,7 +49,7 @@ class SubjectCount(models.Model):
         db_table = "deadletters_subject_counts"
         required_db_vendor = "postgresql"
         indexes = [
-            models.Index(name="deadletters_subjects_unindexed", fields=["subject_key"], condition=Q(masked_id=None)),
+            models.Index(name="deadletters_subjects_version", fields=["rules_version"]),
             # For ranking subjects by letter count, overall and within a type.
             models.Index(name="deadletters_subjects_top", fields=["recovery_status", "-n"], condition=Q(n__gt=0)),
             models.Index(

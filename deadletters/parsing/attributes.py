@@ -5,44 +5,38 @@ Attributes are taken from the masked message, so a secret can be neither reporte
 """
 
 import json
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
-from queues.core.json_text import MAX_DEPTH, dump_json
-from queues.core.masking import mask_json
-from queues.core.payloads import measure_depth
+from queues.core.json_text import dump_json
+from queues.core.masking import MaskedJSON
 from queues.core.redaction import MASK
 
 MAX_JSON_LENGTH = 16_000
 """Characters in the longest payload or set of headers that is examined."""
 MAX_ATTRIBUTE_LENGTH = 190
 """The values of longer attributes are ignored, so that every attribute fits in a filter."""
+ROOTS = frozenset({"payload", "header"})
 MISSING = "!"
 """The prefix that turns a field name into the attribute "does not have this field", as in `!payload.country`."""
 
 
-def extract_attributes(payload: str, headers: str) -> set[str] | None:
+def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON) -> set[str]:
     """Return the attributes of a message, including the bare name of every field that it has.
 
-    Args:
-        payload: The payload as JSON text.
-        headers: The headers as JSON text.
-
-    Returns:
-        The attributes, or None if either text is too long or too deeply nested.
+    A payload or a set of headers that is too long, or hidden in any part, is left out. The result includes those of the
+    `ROOTS` that were examined.
     """
     attributes: set[str] = set()
-    for root, text in (("payload", payload), ("header", headers)):
-        if len(text) > MAX_JSON_LENGTH or measure_depth(text) > MAX_DEPTH:
-            return None
-        attributes.update(_flatten(root, mask_json(text).value))
-    return attributes - {"payload", "header"}
+    headers = metadata.get("headers") or MaskedJSON({})
+    for root, document, whole in (("payload", payload, payload), ("header", headers, metadata)):
+        if not whole.hidden_reason and len(document.text) <= MAX_JSON_LENGTH:
+            attributes.update(_flatten(root, document.value))
+    return attributes
 
 
-def has_attribute(attributes: Collection[str], attribute: str) -> bool:
-    """Return True if a message with these attributes matches `field`, `field=value` or `!field`."""
-    if attribute.startswith(MISSING):
-        return attribute.removeprefix(MISSING) not in attributes
-    return attribute in attributes
+def get_root(attribute: str) -> str:
+    """Return the one of the `ROOTS` with which `field`, `field=value` or `!field` starts."""
+    return "header" if attribute.removeprefix(MISSING).startswith("header") else "payload"
 
 
 def _flatten(field: str, value: object) -> Iterator[str]:

@@ -15,6 +15,11 @@ MAX_LINE_LENGTH = 300
 MAX_SEARCHED_EXCEPTIONS = 5
 
 
+def get_error_line(masked_error: str | None) -> str | None:
+    """Return the line by which lists show an error, given the whole masked error. None stays None."""
+    return masked_error and mask_error_line(masked_error)[:MAX_LINE_LENGTH]
+
+
 def mask_error_line(error: str, limit: int = 4_000) -> str:
     """Return the masked line that names the exception, or else the first line.
 

@@ -18,6 +18,7 @@ from deadletters.common.text import escape_controls
 from deadletters.parsing.normalize import normalize_message
 from deadletters.parsing.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from queues.core.outcomes import FailureReason
+from queues.core.redaction import mask_text
 
 SQL_VERSION = 1
 CAUSE_VERSION = 2
@@ -66,7 +67,7 @@ def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, cust
 
     if custom_key is not None and not isinstance(custom_key, str):
         custom_key = json.dumps(custom_key, ensure_ascii=False)  # The text that PostgreSQL's ->> operator returns.
-    custom_value = _hash(f"custom:{custom_key}") if custom_key else None
+    custom_value = _hash(f"custom:{mask_text(custom_key)}") if custom_key else None
 
     if not text.strip():
         return Fingerprint(
@@ -76,7 +77,11 @@ def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, cust
             pattern="no reason recorded" if error_text is None else "an empty reason",
         )
 
+    # The value is shown to viewers, who could use it to test guesses at a secret that it depends on. Masking a whole
+    # stack trace would slow down every move, so it is done only if the message counts.
     chain = parse_error_text(text)
+    if not any(exception.frames for exception in chain) and (masked := mask_text(text)) != text:
+        text, chain = masked, parse_error_text(masked)
     primary = chain[0]
     pattern = normalize_message(primary.message)
     location = next((frame for exception in chain for frame in exception.frames), "")
@@ -103,7 +108,8 @@ def cause_fingerprint(cause: str, reason: int) -> str:
 
 
 def _get_signature(exception: ParsedException) -> list[str]:
-    return [f"{exception.type.replace('<locals>.', '')} [{exception.code}]", *exception.frames]
+    name = mask_text(exception.type.replace("<locals>.", ""))
+    return [f"{name} [{mask_text(exception.code)}]", *map(mask_text, exception.frames)]
 
 
 def _hash(text: str) -> str:

@@ -10,10 +10,11 @@ from uuid import UUID
 from django.forms.models import model_to_dict
 
 from deadletters.core.sections import load_section
-from deadletters.models import RecoveryPolicy
+from deadletters.models import DeadLetter, RecoveryPolicy
 from deadletters.policies import apply, queries
 from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.queries import PolicyScope, ScanCursor
+from queues.core.redaction import mask_text
 from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0
@@ -114,6 +115,9 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
     def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Effects, ScanCursor | None]:
         batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
         ids = [letter_id for letter_id in batch.ids if letter_id not in seen]
+        if scope.message_type:  # The counts must not show whether a masked type matches a pattern.
+            types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type")
+            ids = [pk for pk, name in types if mask_text(name) == name]
         old = decide(ids, now=now, policies=before)
         new = decide(ids, now=now, policies=after, reschedule=True)
         return {pk: _get_effect(old[pk].decision, new[pk].decision) for pk in old if pk in new}, batch.cursor

@@ -62,11 +62,14 @@ def suggest_values(key: str, term: str) -> Sequence[str]:
 def rank_matches(values: Iterable[str | None], term: str) -> Sequence[str]:
     """Return up to `MAX_VALUES` distinct values that contain `term` and no secret, prefix matches first."""
     term = term.casefold()
-    matches = [value for value in dict.fromkeys(values) if value and term in value.casefold()]
+    # Secrets are left out first. Otherwise the time would show whether one contains the term.
     safe = [
-        value for value in matches if len(value) < INDEXED_LENGTH and value.isprintable() and mask_text(value) == value
+        value
+        for value in dict.fromkeys(values)
+        if value and len(value) < INDEXED_LENGTH and value.isprintable() and mask_text(value) == value
     ]
-    return sorted(safe, key=lambda value: not value.casefold().startswith(term))[:MAX_VALUES]
+    matches = [value for value in safe if term in value.casefold()]
+    return sorted(matches, key=lambda value: not value.casefold().startswith(term))[:MAX_VALUES]
 
 
 def _get_distinct_values(column: str) -> list[str]:

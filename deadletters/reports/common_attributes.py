@@ -11,13 +11,13 @@ from datetime import datetime
 from math import comb
 from uuid import UUID
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
-from deadletters.letters.queries.attributes import get_attributes
+from deadletters.letters.search import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
-from deadletters.parsing.attributes import MAX_ATTRIBUTE_LENGTH, MISSING
+from deadletters.parsing.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
 from queues.core.redaction import mask_subject, mask_text
 
 SAMPLE_SIZE = 200
@@ -93,7 +93,7 @@ class Report:
     Attributes:
         message_type: The type of the sampled letters, which is the most common one among the matches.
         has_other_types: Letters of other types matched too, and were left out.
-        skipped: Letters that were left out of the sample because they are too large.
+        skipped: Letters that were left out of the sample because they are too large or not indexed yet.
         is_same_type: The baseline has the type of the sample. Otherwise it has any other type.
         findings: Significant differences, largest first.
         shared: Values that nearly all sampled letters have, in fields that the baseline lacks. They were not tested.
@@ -212,7 +212,9 @@ def _exclude(letter_ids: Sequence[UUID], querysets: Iterable[QuerySet[DeadLetter
 def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
     """Return the attributes of each letter, with its build and subjects unless they are masked."""
     letters = DeadLetter.objects.filter(pk__in=letter_ids)
-    by_letter = dict(get_attributes(letters))
+    # A letter whose payload is hidden altogether can still be compared by its headers, build and subjects.
+    entries = get_current_entries().filter(Q(is_incomplete=False) | Q(payload=""), pk__in=letter_ids)
+    by_letter = {pk: set(attributes or ()) - ROOTS for pk, attributes in entries.values_list("pk", "attributes")}
     values = [(pk, "build", build) for pk, build in letters.values_list("pk", "generation")]
     subjects = DeadLetterSubject.objects.filter(dead_letter__in=letter_ids, position__lte=MAX_SUBJECTS_PER_LETTER)
     values += [

@@ -33,7 +33,7 @@ def stream_export(
     started_at: datetime,
     total: int,
     limit: int,
-    scan_limit: int | None,
+    skipped: Mapping[str, str],
 ) -> Iterator[str]:
     """Yield an export piece by piece. The last line is a summary, so a file without one is incomplete.
 
@@ -45,7 +45,7 @@ def stream_export(
         started_at: When the export was requested.
         total: The number of matching records, up to `limit` + 1.
         limit: The most records that an export contains.
-        scan_limit: The number of records searched, if the search did not cover all of them.
+        skipped: Sentences that say what the search did not cover, by code. They are read after the last chunk.
     """
     is_csv = file_format is ExportFormat.CSV
     if not is_csv:
@@ -62,8 +62,7 @@ def stream_export(
     summary = f"{description}: {count:,} {noun} as of {started_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC."
     if total > limit:
         summary += f" Truncated to the newest {limit:,}. Narrow the filter to export the rest."
-    if scan_limit is not None:
-        summary += f" Only the newest {scan_limit:,} were searched."
+    summary = " ".join([summary, *skipped.values()])
     yield format_csv([[f"# {summary}"]]) if is_csv else dump_json({"end": {noun: count, "summary": summary}}) + "\n"
 
 

@@ -54,24 +54,35 @@ def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: An
         actor=actor, action="export", after={"format": str(file_format), "filter": description, "letters": total}
     )
     with_payload = file_format is ExportFormat.JSON_LINES
-    chunks = export_queries.iter_chunks(filters, MAX_LETTERS, now=now, with_payload=with_payload)
+    skipped: dict[str, str] = {}
+
+    def iter_records() -> Iterator[list[dict[str, Any]]]:
+        for page in listing.iter_pages(filters, MAX_LETTERS, size=export_queries.PAGE_SIZE, now=now):
+            with translation.override(None):
+                skipped.update(page.skipped_messages)
+            for chunk in export_queries.iter_chunks(page.rows, with_payload=with_payload):
+                yield [serialize_row(letter, with_payload=with_payload) for letter in chunk]
+
     return stream_export(
-        ([serialize_row(letter, with_payload=with_payload) for letter in chunk] for chunk in chunks),
+        iter_records(),
         file_format,
         noun="letters",
         description=description,
         started_at=now,
         total=total,
         limit=MAX_LETTERS,
-        scan_limit=listing.get_scan_limit(filters) if listing.is_scan_truncated(filters, now) else None,
+        skipped=skipped,
     )
 
 
-def list_letters(*, filters: LetterFilter, user: Any, limit: int, now: datetime) -> Iterator[Mapping[str, Any]]:
-    """Return the newest matching letters as export rows without payloads. Like a page view, this is not audited."""
+def list_letters(
+    *, filters: LetterFilter, user: Any, limit: int, now: datetime
+) -> Iterator[tuple[listing.LetterPage, list[dict[str, Any]]]]:
+    """Yield pages of the newest matching letters, each with its export rows. Like a page view, this is not audited."""
     log.authorize(user, permissions.VIEW)
-    chunks = export_queries.iter_chunks(filters, limit, now=now, with_payload=False)
-    return (serialize_row(letter, with_payload=False) for chunk in chunks for letter in chunk)
+    for page in listing.iter_pages(filters, limit, size=export_queries.PAGE_SIZE, now=now):
+        chunks = export_queries.iter_chunks(page.rows, with_payload=False)
+        yield page, [serialize_row(letter, with_payload=False) for chunk in chunks for letter in chunk]
 
 
 def show_letter(*, dead_letter_id: UUID, user: Any) -> Mapping[str, Any]:
@@ -135,7 +146,7 @@ def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
     """Serialize a letter annotated by `export_queries.iter_chunks`."""
     row = {
         **_serialize_common(letter),
-        "error": letter.error_line and mask_text(letter.error_line),
+        "error": letter.error_line,
         "subjects": [
             f"{mask_text(subject.type)}:{mask_subject(subject.type, subject.id)}" for subject in letter.first_subjects
         ],

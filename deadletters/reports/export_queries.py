@@ -1,8 +1,7 @@
 """Read letters and payloads in chunks, so that an export needs little memory and no long transaction."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
-from datetime import datetime
+from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
@@ -11,9 +10,7 @@ from django.db.models.functions import Coalesce
 
 from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange
-from deadletters.filters import LetterFilter
 from deadletters.letters.masked import mask_letter, with_contents
-from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
 from queues.core.masking import MaskedJSON
@@ -50,18 +47,14 @@ _SELECT_SIZE = "SELECT row_version, is_exact, octet_length(data) FROM payload"
 _SELECT_CHUNK = "SELECT substr(data, %s, %s) FROM payload WHERE row_version = %s"
 
 
-def iter_chunks(filters: LetterFilter, limit: int, *, now: datetime, with_payload: bool) -> Iterator[list[DeadLetter]]:
-    """Yield up to `limit` matching letters in chunks, newest first.
+def iter_chunks(rows: Sequence[LetterRow], *, with_payload: bool) -> Iterator[list[DeadLetter]]:
+    """Yield the letters of list rows in chunks.
 
     Each letter has the extra attributes `first_subjects`, `subject_count` and `has_exact_bytes`. If `with_payload` is
     True it can be passed to `mask_listed_payload`.
     """
-    remaining = limit
-    while remaining > 0 and (rows := listing.get_rows(filters, min(PAGE_SIZE, remaining), now=now)):
-        for start in range(0, len(rows), CHUNK_SIZE):
-            yield load_chunk(rows[start : start + CHUNK_SIZE], with_payload=with_payload)
-        filters = replace(filters, after=listing.get_cursor(rows[-1]))
-        remaining -= len(rows)
+    for start in range(0, len(rows), CHUNK_SIZE):
+        yield load_chunk(rows[start : start + CHUNK_SIZE], with_payload=with_payload)
 
 
 def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLetter]:
@@ -82,6 +75,7 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
     letters = []
     for row in rows:
         if letter := by_id.get(row.letter.pk):  # It may have been purged in the meantime.
+            letter.error_line = row.letter.error_line
             letter.subject_count = row.more_subjects + bool(row.subject)
             letter.contents = contents.get(letter.pk)
             letters.append(letter)

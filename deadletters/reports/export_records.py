@@ -5,6 +5,7 @@ from typing import Any
 
 from deadletters.filters import STATUSES
 from deadletters.groups.queries.group_rows import GroupRow
+from deadletters.letters.descriptions import described
 from deadletters.models import RecoveryItem, RecoveryRun
 from deadletters.recovery.waits import Wait
 from deadletters.reports.export_formats import format_time
@@ -15,7 +16,7 @@ from queues.core.redaction import mask_subject, mask_text
 
 def serialize_group(row: GroupRow) -> dict[str, Any]:
     """Serialize a group with its letter counts by status."""
-    group = row.group
+    group = described(row.group)
     texts = {
         "title": group.title,
         "message": group.sample_message,

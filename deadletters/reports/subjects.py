@@ -10,13 +10,17 @@ from dataclasses import dataclass, replace
 from typing import Any
 from uuid import UUID
 
-from django.db.models.functions import Left
+from django.db.models import TextField, UUIDField, Value
+from django.db.models.functions import MD5, Cast, Concat, Left
 
 from deadletters.core.db import fetch_all
+from deadletters.core.digests import get_sort_salt
 from deadletters.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.groups.queries import counts
+from deadletters.letters import search
+from deadletters.letters.masked import get_view_version
 from deadletters.models import RecoveryStatus, SubjectCount
-from queues.core.redaction import mask_subject
+from queues.core.redaction import mask_subject, mask_text
 
 SCAN_LIMIT = 20_000
 """The number of subjects searched for an ID prefix, starting with those that have the most open letters."""
@@ -38,10 +42,7 @@ WITH RECURSIVE types (type) AS (
 )
 """
 
-_MATCHING_TYPE = """
-SELECT type FROM (SELECT type FROM types LIMIT %(max_types)s) t
- WHERE lower(type) = lower(%(type)s) ORDER BY type = %(type)s DESC, type LIMIT 1
-"""
+_TYPES = "SELECT type FROM types WHERE type IS NOT NULL LIMIT %(max_types)s"
 
 _TOP_BY_TYPE = f"""
 SELECT top.subject_key, top.type, top.id
@@ -62,14 +63,15 @@ SELECT deadletters_subject_key(t.type, %(term)s), t.type, %(term)s::text
 
 # Compares the masked ID, so that a secret cannot be guessed one character at a time.
 _PREFIX_MATCHES = f"""
-SELECT subject_key, type, id, n
+SELECT subject_key, type, id, n, sort_key
   FROM (SELECT * FROM deadletters_subject_counts
          WHERE recovery_status = {RecoveryStatus.PENDING} AND n > 0
            AND (%(type)s = '' OR left(type, %(prefix)s) = left(%(type)s, %(prefix)s) AND type = %(type)s)
-         ORDER BY n DESC LIMIT %(scan_limit)s) scanned
- WHERE starts_with(masked_id, %(term)s) AND id <> %(term)s
-   AND (%(after_key)s::uuid IS NULL OR n < %(after_count)s OR n = %(after_count)s AND subject_key > %(after_key)s)
- ORDER BY n DESC, subject_key LIMIT %(limit)s
+         ORDER BY n DESC LIMIT %(scan_limit)s) scanned,
+       CAST(md5(%(salt)s || subject_key) AS uuid) AS sort_key
+ WHERE rules_version = %(version)s AND starts_with(masked_id, %(term)s) AND masked_id <> %(term)s
+   AND (%(after_key)s::uuid IS NULL OR n < %(after_count)s OR n = %(after_count)s AND sort_key > %(after_key)s)
+ ORDER BY n DESC, sort_key LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
 
@@ -115,6 +117,8 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     A subject whose whole ID matches comes first, even if it has no open letters. Without a type filter, the search
     term may start with a type, as in "order 1042" or "order:1042".
     """
+    if filters.names_secret:
+        return CursorPage(rows=[])
     exact = _find_exact(filters)
     if (split := _split_search(filters)) != filters:
         filters = split
@@ -130,20 +134,24 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
             "term": filters.q,
             "after_count": after.count if after else None,
             "after_key": after.id if after else None,
+            "salt": get_sort_salt(),
+            "version": get_view_version(),
             "prefix": TYPE_PREFIX,
             "scan_limit": SCAN_LIMIT,
             "limit": filters.size + 1,
         }
         matches = fetch_all(_PREFIX_MATCHES, params)
     else:
+        salted = Concat(Value(get_sort_salt()), "subject_key", output_field=TextField())
+        ranked = subjects.annotate(sort_key=Cast(MD5(salted), UUIDField()))
         if after:
-            subjects = subjects.filter(n__lte=after.count).exclude(n=after.count, subject_key__lte=after.id)
-        ordered = subjects.order_by("-n", "subject_key").values_list("subject_key", "type", "id", "n")
+            ranked = ranked.filter(n__lte=after.count).exclude(n=after.count, sort_key__lte=after.id)
+        ordered = ranked.order_by("-n", "sort_key").values_list("subject_key", "type", "id", "n", "sort_key")
         matches = list(ordered[: filters.size + 1])
 
     cursor = None
     if len(matches) > filters.size:
-        key, _, _, count = matches[filters.size - 1]
+        *_subject, count, key = matches[filters.size - 1]
         cursor = CountCursor(count=count, id=key)
     by_key = {subject[0]: subject for subject in exact + matches[: filters.size]}
     return CursorPage(
@@ -151,6 +159,7 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
         next=cursor,
         truncated=bool(filters.q) and subjects[SCAN_LIMIT:].exists(),
         scan_limit=SCAN_LIMIT,
+        is_indexing=bool(filters.q) and search.has_stale_rows(SubjectCount),
     )
 
 
@@ -159,9 +168,10 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
     match = _TYPE_AND_ID.fullmatch(filters.q)
     if filters.type or not match:
         return filters
-    params = {"type": match["type"], "prefix": TYPE_PREFIX, "max_types": MAX_TYPES}
-    types = fetch_all(_WITH_TYPES + _MATCHING_TYPE, params)
-    return replace(filters, type=types[0][0], q=match["id"] or "") if types else filters
+    rows = fetch_all(_WITH_TYPES + _TYPES, {"prefix": TYPE_PREFIX, "max_types": MAX_TYPES})
+    types = [name for (name,) in rows if len(name) < TYPE_PREFIX and mask_text(name) == name]
+    types = [name for name in (match["type"], *types) if name in types and name.lower() == match["type"].lower()]
+    return replace(filters, type=types[0], q=match["id"] or "") if types else filters
 
 
 def _find_exact(filters: SubjectFilter) -> list[tuple[Any, ...]]:

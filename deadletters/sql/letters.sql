@@ -1,7 +1,7 @@
 -- Pure helper functions for letters, and the audit log's triggers. Nothing here takes locks.
 
 -- Returns the first non-blank line of an error, truncated to 300 characters. NULL stays NULL, so that a missing error
--- can be told from an empty one. Indexing replaces it with the line that `parsing/error_lines.py` finds.
+-- can be told from an empty one. The dashboard shows the masked line of the letter's search entry instead.
 CREATE FUNCTION deadletters_error_line(p_error text) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT left(split_part(ltrim(left(p_error, 2000), E' \t\r\n'), E'\n', 1), 300)
 $$;

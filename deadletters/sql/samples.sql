@@ -35,14 +35,14 @@ BEGIN
     )
     UPDATE deadletters_failure_groups g
        SET sample_letter_id = s.dead_letter_id, message_type = coalesce(s.message_type, g.message_type),
-           sample_line = CASE WHEN s.dead_letter_id IS NULL THEN deadletters_purged_sample() ELSE s.error_line END,
+           sample_line = CASE WHEN s.dead_letter_id IS NULL THEN deadletters_purged_sample() END,
            title = deadletters_replace_title(g.title, g.pattern, g.sample_message, s.dead_letter_id IS NOT NULL),
            pattern = '', sample_message = ''
       FROM outdated o
       LEFT JOIN LATERAL (
            SELECT l.* FROM deadletters_group_fingerprints f
             CROSS JOIN LATERAL (
-                  SELECT l.dead_letter_id, l.message_type, l.error_line, l.dead_lettered_at FROM wh_dead_letters l
+                  SELECT l.dead_letter_id, l.message_type, l.dead_lettered_at FROM wh_dead_letters l
                    WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version
                    ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) l
             WHERE f.group_id = o.group_id

@@ -1,10 +1,12 @@
--- Mark text as pending whenever its original changes. `deadletters.letters.search` then masks and indexes it.
+-- Reset a stored view whenever its original changes. `deadletters.letters.search` then masks the original again.
 -- Lock order: a letter, then its search entry.
 
 CREATE FUNCTION deadletters_add_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_search_entries (dead_letter_id) SELECT dead_letter_id FROM new_letters
-        ON CONFLICT (dead_letter_id) DO UPDATE SET text = NULL;
+        ON CONFLICT (dead_letter_id) DO UPDATE
+       SET rules_version = DEFAULT, reset_at = clock_timestamp(), error_line = NULL, text = NULL, payload = NULL,
+           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT;
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_add_search_entries AFTER INSERT ON wh_dead_letters
@@ -13,14 +15,16 @@ CREATE TRIGGER deadletters_add_search_entries AFTER INSERT ON wh_dead_letters
 CREATE FUNCTION deadletters_reset_search_entry() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO deadletters_search_entries (dead_letter_id) VALUES (NEW.dead_letter_id)
-        ON CONFLICT (dead_letter_id) DO UPDATE SET text = NULL;
+        ON CONFLICT (dead_letter_id) DO UPDATE
+       SET rules_version = DEFAULT, reset_at = clock_timestamp(), error_line = NULL, text = NULL, payload = NULL,
+           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT;
     RETURN NULL;
 END $$;
-CREATE TRIGGER deadletters_reset_search_entry AFTER UPDATE OF error_text, message_type ON wh_dead_letters
+-- The source and the message type choose the decoder. The values are not compared, because that would make a move read
+-- both payloads.
+CREATE TRIGGER deadletters_reset_search_entry
+    AFTER UPDATE OF error_text, message_type, source_table, envelope, envelope_raw, metadata ON wh_dead_letters
     FOR EACH ROW
-    -- Not a row comparison, which PostgreSQL prints differently after a restore. That would be reported as drift.
-    WHEN (OLD.error_text IS DISTINCT FROM NEW.error_text OR OLD.error_line IS DISTINCT FROM NEW.error_line
-          OR OLD.message_type IS DISTINCT FROM NEW.message_type)
     EXECUTE FUNCTION deadletters_reset_search_entry();
 
 -- This replaces a foreign key, whose per-row check would slow down every move.
@@ -32,13 +36,12 @@ END $$;
 CREATE TRIGGER deadletters_delete_search_entries AFTER DELETE ON wh_dead_letters
     REFERENCING OLD TABLE AS old_letters FOR EACH STATEMENT EXECUTE FUNCTION deadletters_delete_search_entries();
 
--- The columns are GROUP_FIELDS in `deadletters.letters.search`, except `sample_message`: indexing writes that column,
--- and otherwise it only changes together with `title`.
+-- The columns are _GROUP_FIELDS in `deadletters.letters.search`.
 CREATE FUNCTION deadletters_reset_group_search() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.search_text := NULL;
     RETURN NEW;
 END $$;
 CREATE TRIGGER deadletters_reset_group_search
-    BEFORE UPDATE OF title, pattern, location, message_type, ticket ON deadletters_failure_groups
+    BEFORE UPDATE OF title, pattern, location, message_type, sample_message, ticket ON deadletters_failure_groups
     FOR EACH ROW EXECUTE FUNCTION deadletters_reset_group_search();

@@ -26,13 +26,13 @@ from deadletters.core.labels import (
     format_time_unit,
     get_label,
     get_title,
-    group_title,
     letter_count,
     source_label,
 )
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.letters.actions import BULK_ACTIONS, Action
+from deadletters.letters.descriptions import described, group_title
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from queues.core.outcomes import FailureReason
@@ -133,6 +133,7 @@ def failure_label(letter: DeadLetter) -> str:
     return str(_SHORT_CAUSE_LABELS.get(letter.cause or "", _("No reason recorded")))
 
 
+register.filter(described)
 register.filter(display_name)
 register.filter(group_title)
 register.filter(letter_count)

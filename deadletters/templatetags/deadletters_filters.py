@@ -9,9 +9,10 @@ from urllib.parse import urlencode
 from django import template
 
 from deadletters.common.text import escape_controls
-from deadletters.core.labels import display_name, group_title, source_label
+from deadletters.core.labels import display_name, source_label
 from deadletters.filters import Chip, ListFilter, get_source_table, search
 from deadletters.groups.queries.filter_objects import FilterObject
+from deadletters.letters.descriptions import group_title
 from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import FailureGroup, RecoveryRun
 from deadletters.templatetags.deadletters import shorten

@@ -3,17 +3,60 @@
 from collections.abc import Sequence
 
 from django import template
+from django.template.base import FilterExpression, Parser, Token
 from django.utils.translation import gettext as _
 
 from deadletters.core.labels import letter_count
 from deadletters.filters import LetterFilter
-from deadletters.letters.actions import ACTIONS, Action, get_buttons
+from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS, Action, get_buttons
 from deadletters.letters.queries.counts import LetterCount
-from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from deadletters.web.common.http import get_list_url
 
 register = template.Library()
+
+
+class _OncePerNode(template.Node):
+    def __init__(self, keys: Sequence[FilterExpression], nodelist: template.NodeList) -> None:
+        self.keys, self.nodelist = keys, nodelist
+
+    def render(self, context: template.Context) -> str:
+        fragments: dict[object, str] = context.get("fragments", {})
+        key = (self, *(expression.resolve(context) for expression in self.keys))
+        if key not in fragments:
+            fragments[key] = self.nodelist.render(context)
+        return fragments[key]
+
+
+@register.tag
+def once_per(parser: Parser, token: Token) -> template.Node:
+    """Render a block once for each combination of its arguments, which must be all that the block depends on.
+
+    The rows of a list are mostly alike, and rendering them takes most of its time. The results are kept in the context
+    variable `fragments`; see `new_fragments`.
+    """
+    nodelist = parser.parse(["endonce_per"])
+    parser.delete_first_token()
+    return _OncePerNode([parser.compile_filter(bit) for bit in token.split_contents()[1:]], nodelist)
+
+
+@register.simple_tag
+def new_fragments() -> dict[object, str]:
+    """Return an empty store for `once_per`."""
+    return {}
+
+
+@register.filter
+def failure_key(letter: DeadLetter) -> tuple[object, ...]:
+    """Return the values that a row shows below its error."""
+    origin = (letter.message_type, letter.source_table, letter.destination, letter.perspective_name)
+    return (*origin, letter.failure_reason, letter.cause, letter.occurrence_count)
+
+
+@register.filter
+def triage_key(letter: DeadLetter) -> tuple[object, ...]:
+    """Return the values that decide a row's status and actions."""
+    return (letter.source_table, *(getattr(letter, name) for name in TRIAGE_COLUMNS))
 
 
 @register.simple_tag
@@ -33,7 +76,7 @@ def total_label(count: LetterCount | None) -> str:
     """Return "1,200", or "10,000+" if counting stopped early. Returns "" if counting failed."""
     if count is None:
         return ""
-    return f"{COUNT_CAP:,}+" if count.is_capped else f"{count.total:,}"
+    return f"{count.total - 1:,}+" if count.is_capped else f"{count.total:,}"
 
 
 @register.filter

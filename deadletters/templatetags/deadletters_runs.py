@@ -8,8 +8,9 @@ from django import template
 from django.utils.translation import gettext as _
 
 from deadletters.common.text import escape_controls, truncate
-from deadletters.core.labels import MAX_NAME, group_title
+from deadletters.core.labels import MAX_NAME
 from deadletters.filters.selection import get_scope_fingerprint
+from deadletters.letters.descriptions import group_title
 from deadletters.models import FailureGroup, ItemState, RecoveryRun
 from deadletters.recovery import probes, progress
 from deadletters.recovery.queries.runs import describe_scope

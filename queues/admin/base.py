@@ -65,6 +65,14 @@ class ReadOnlyAdmin(_Admin):
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return BoundedChangeList
 
+    def get_object(self, request: HttpRequest, object_id: str, from_field: str | None = None) -> Any:
+        if row := super().get_object(request, object_id, from_field):
+            self.prepare_rows([row])
+        return row
+
+    def prepare_rows(self, rows: Sequence[Any]) -> None:
+        """Change loaded rows in memory before they are displayed."""
+
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
         names = [getattr(list_filter, "parameter_name", list_filter) for list_filter in self.list_filter]
         return any(lookup in (name, f"{name}__exact", f"{name}__isnull") for name in names)
@@ -76,6 +84,8 @@ class ReadOnlyAdmin(_Admin):
         search_term: str,
     ) -> tuple[QuerySet[Any], bool]:
         term = search_term.strip()
+        if mask_text(term) != term:  # A match would confirm a guess at a masked value.
+            return queryset.none(), False
         return (queryset.filter(self.get_search_filter(term)) if term else queryset), False
 
     def get_search_filter(self, term: str) -> Q:

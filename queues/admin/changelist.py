@@ -43,6 +43,7 @@ class BoundedChangeList(ChangeList):
     def get_results(self, request: HttpRequest) -> None:
         """Load the page, and format the capped count for the pagination template."""
         super().get_results(request)
+        self.model_admin.prepare_rows(list(self.result_list))  # type: ignore[attr-defined]
         self.full_result_count = self.result_count
         self.count_label = f"{self.result_count:,}{'+' if self.paginator.is_capped else ''}"
 

@@ -40,6 +40,7 @@ ON_REQUEST = {
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
     "runs": "tests.bench.runs.runs",
     "pages": "tests.bench.pages.pages",
+    "payload_search": "tests.bench.pages.payload_search",
     "retention": "tests.bench.retention.retention",
 }
 BENCHMARKS = DEFAULT | ON_REQUEST

@@ -20,6 +20,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.api.tokens import create_token
+from deadletters.core.db import fetch_all
 from deadletters.filters.pagination import Cursor
 from deadletters.letters.search import update_index
 from deadletters.models import (
@@ -27,25 +28,33 @@ from deadletters.models import (
     DeadLetterSubject,
     FailureGroup,
     ItemState,
+    LetterSearchEntry,
     OperatorAction,
     RecoveryRun,
     RunState,
 )
+from deadletters.models.search import OUTDATED
 from tests.bench import peers
 from tests.bench.harness import Bench, Sample, execute, timed
 from tests.bench.workers import ROOT
 from tests.support.factories import create_letter, create_run
 from tests.support.seeding import seed_letters
+from tests.support.seeding.views import fill_views
 
 RARE_TEXT = "quartzwombat"
+RARE_VALUE = "basaltheron"
+PAYLOAD_LETTERS = 100_000
 REQUESTS_PER_REPEAT = 5
+STORAGE = """
+SELECT sum(pg_total_relation_size(oid)), pg_total_relation_size('deadletters_search_entries')
+  FROM pg_class WHERE relkind = 'r' AND relname ~ '^(wh|deadletters)_'
+"""
 
 
 def pages(bench: Bench) -> None:
     oldest = seed(bench.letters)
-    client = Client(headers={"host": "localhost"}, raise_request_exception=False)
-    reader = User.objects.create_superuser("reader")
-    client.force_login(reader)
+    report_storage(bench)
+    client, reader = sign_in()
     urls = get_urls()
     errors = []
     if str(oldest.pk) not in client.get(urls["search, oldest letter"], follow=True).text:
@@ -82,15 +91,58 @@ def pages(bench: Bench) -> None:
     assert not errors, errors  # Only now, because seeding takes too long to repeat for each broken page.
 
 
+def payload_search(bench: Bench) -> None:
+    """Find a payload value that only the oldest letter contains."""
+    oldest = seed(min(bench.letters, PAYLOAD_LETTERS))
+    client, _reader = sign_in()
+    times = {}
+    for name, params in {
+        "list": {},
+        "payload, oldest letter": {"payload": RARE_VALUE},
+        "payload, common text": {"payload": "harbour"},
+        "attribute, oldest letter": {"attribute": f"payload.product={RARE_VALUE}"},
+    }.items():
+        get = partial(client.get, reverse("deadletters:letter_list"), params)
+        response = get()  # This request also warms the caches.
+        assert response.status_code == 200
+        assert (str(oldest.pk) in response.text) == ("oldest" in name), name
+        samples = [Sample(timed(get) * 1_000) for _ in range(bench.repeats * REQUESTS_PER_REPEAT)]
+        times[name] = bench.report(name, "ms", samples)
+    bench.check("payload, oldest letter / list", times["payload, oldest letter"] / times["list"], at_most=10)
+
+    letter_ids = list(DeadLetter.objects.newest_first().values_list("pk", flat=True)[:2_000])
+    LetterSearchEntry.objects.filter(pk__in=letter_ids).update(rules_version=OUTDATED)
+    bench.report("rebuilding views", "letters/s", [Sample(len(letter_ids) / timed(update_index))])
+
+
+def sign_in() -> tuple[Client, User]:
+    client = Client(headers={"host": "localhost"}, raise_request_exception=False)
+    reader = User.objects.create_superuser("reader")
+    client.force_login(reader)
+    return client, reader
+
+
+def report_storage(bench: Bench) -> None:
+    """Report the size of all tables and indexes, and of the stored views among them."""
+    (sizes,), count = fetch_all(STORAGE, []), DeadLetter.objects.count()
+    for name, size in zip(("storage per letter", "stored view per letter"), sizes, strict=True):
+        bench.report(name, "bytes", [Sample(int(size) / count)])
+
+
 def seed(count: int) -> DeadLetter:
-    """Create letters, runs and audit entries. Return the oldest letter, the only one that contains RARE_TEXT."""
+    """Create letters, runs and audit entries. Return the oldest letter, which alone has RARE_TEXT and RARE_VALUE."""
     call_command("flush", interactive=False, verbosity=0)
     seed_letters(
         count=count, groups=max(count // 100, 100), on_progress=lambda n: print(f"{n:,} letters", file=sys.stderr)
     )
+    print(f"Built the search index in {timed(fill_views):.1f} s", file=sys.stderr)
     newest_first = DeadLetter.objects.newest_first()
     failed_at = newest_first.last().dead_lettered_at - timedelta(days=1)
-    oldest = create_letter(error=f"ValueError: unknown product {RARE_TEXT}", dead_lettered_at=failed_at)
+    oldest = create_letter(
+        error=f"ValueError: unknown product {RARE_TEXT}",
+        payload=json.dumps({"product": RARE_VALUE}),
+        dead_lettered_at=failed_at,
+    )
 
     now, letters = timezone.now(), list(newest_first[:60])
     for number in range(100):
@@ -109,7 +161,7 @@ def seed(count: int) -> DeadLetter:
         )
         for number in range(5_000)
     )
-    print(f"Built the search index in {timed(partial(update_index, seconds=7_200)):.1f} s", file=sys.stderr)
+    update_index()
     execute("VACUUM ANALYZE")
     return oldest
 

@@ -4,19 +4,22 @@ Only subjects have stored counts. The other facets are counted in a bounded samp
 With a source filter, every facet is counted in a sample of that source's letters.
 """
 
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cached_property
-from hashlib import md5
 from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
 
 from deadletters.core.db import fetch_all
+from deadletters.core.digests import get_sort_key, get_sort_salt
+from deadletters.core.labels import display_name
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter, reason_name
 from deadletters.groups.queries import counts
+from deadletters.letters.search import fold
 from deadletters.models import RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME, TYPE_PREFIX
 from queues.core.redaction import mask_subject, mask_text
@@ -31,6 +34,10 @@ MAX_RANKED_VALUES = 100
 """The number of most recently seen types or reasons that can be sorted by count."""
 MAX_SUBJECTS = 3_000
 """The number of subjects that are sorted, starting with those that have the most open letters."""
+MAX_TYPE_LENGTH = 5_000
+"""Characters that are read of a message type. Far fewer are shown, but a truncated secret may not be recognised."""
+SEARCH_SECONDS = 2
+"""The time for masking the values that a search compares."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,9 +47,10 @@ class FacetCount:
     Attributes:
         facet: The name of the facet, as in `GroupFilter.by`.
         value: The value in filter syntax, or "" for letters without one.
-        key: A hash of the value, which breaks ties in the sort order.
+        key: A salted hash of the value, which breaks ties in the sort order.
         is_capped: There are more letters than `total`.
         subject: The (type, ID) pair, for the subject facet.
+        subject_key: The key of that subject.
         source: The `source` parameter by which the letters were filtered.
     """
 
@@ -55,6 +63,7 @@ class FacetCount:
     total: int = 0
     is_capped: bool = False
     subject: tuple[str, str] | None = None
+    subject_key: UUID | None = None
     source: str = ""
 
     @cached_property
@@ -80,10 +89,12 @@ class FacetPage(CursorPage[FacetCount]):
     Attributes:
         count_cap: The most letters that were counted for one value.
         value_limit: The most values that were sorted.
+        is_late: The search ran out of time before it had compared every value.
     """
 
     count_cap: int | None = None
     value_limit: int | None = None
+    is_late: bool = False
 
 
 # The indexed expression, its SQL type and its lowest value. The index is used only if the expression is compared.
@@ -95,7 +106,7 @@ _SAMPLED_FACETS = {
     "destination": "destination",
     "stream": "stream_id",
     "build": "generation",
-    "type": f"left(message_type, {TYPE_PREFIX})",
+    "type": f"left(message_type, {MAX_TYPE_LENGTH})",
     "reason": "failure_reason",
 }
 
@@ -108,10 +119,11 @@ WITH RECURSIVE scan AS (
              WHERE {expression} > scan.value ORDER BY 1 LIMIT 1)
       FROM scan WHERE scan.value IS NOT NULL
 )
-SELECT v.value, newest.dead_lettered_at
+SELECT v.value, newest.dead_lettered_at, newest.message_type
   FROM (SELECT value FROM scan WHERE value IS NOT NULL LIMIT %s) v
  CROSS JOIN LATERAL (
-       SELECT l.dead_lettered_at FROM wh_dead_letters l WHERE {expression} = v.value
+       SELECT l.dead_lettered_at, left(l.message_type, %s) AS message_type
+         FROM wh_dead_letters l WHERE {expression} = v.value
         ORDER BY l.dead_lettered_at DESC, l.dead_letter_id DESC LIMIT 1) newest
  ORDER BY 2 DESC
 """
@@ -136,7 +148,7 @@ SELECT {{columns}}, recovery_status, dead_lettered_at FROM wh_dead_letters
 
 _COUNT_SAMPLE = f"""
 SELECT *, sum(total) OVER () AS scanned
-  FROM (SELECT value, md5(value)::uuid AS key,
+  FROM (SELECT value, md5(%(salt)s || value)::uuid AS key,
                count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total,
                max(dead_lettered_at) AS last_seen, min(dead_lettered_at)
           FROM ({_SAMPLE.format(columns="coalesce({column}::text, '') AS value")}) sample
@@ -145,7 +157,7 @@ SELECT *, sum(total) OVER () AS scanned
 
 _COUNT_SAMPLED_SUBJECTS = f"""
 WITH sample AS MATERIALIZED ({_SAMPLE.format(columns="dead_letter_id")})
-SELECT s.subject_key AS key, min(s.type), min(s.id),
+SELECT s.subject_key, md5(%(salt)s || s.subject_key)::uuid AS key, min(s.type), min(s.id),
        count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total,
        max(dead_lettered_at) AS last_seen, (SELECT count(*) FROM sample)
   FROM sample
@@ -155,8 +167,8 @@ SELECT s.subject_key AS key, min(s.type), min(s.id),
 """  # noqa: S608 - built from constants
 
 _TOP_SUBJECTS = f"""
-SELECT c.subject_key AS key, c.type, c.id, c.n AS open, {{total}} AS total, c.last_seen_at AS last_seen,
-       count(*) OVER ()
+SELECT c.subject_key, md5(%(salt)s || c.subject_key)::uuid AS key, c.type, c.id, c.n AS open, {{total}} AS total,
+       c.last_seen_at AS last_seen, count(*) OVER ()
   FROM (SELECT * FROM deadletters_subject_counts
          WHERE recovery_status = {RecoveryStatus.PENDING} AND n > 0 ORDER BY n DESC LIMIT %(scan_limit)s) c
 """  # noqa: S608 - built from constants
@@ -174,17 +186,16 @@ def get_facet_page(filters: GroupFilter) -> FacetPage:
 
 def _get_indexed_page(filters: GroupFilter) -> FacetPage:
     expression, sql_type, lowest = _INDEXED_FACETS[filters.by]
-    values = fetch_all(_DISTINCT_VALUES.format(expression=expression), [lowest, MAX_VALUES + 1])
+    values = fetch_all(_DISTINCT_VALUES.format(expression=expression), [lowest, MAX_VALUES + 1, MAX_TYPE_LENGTH])
     value_limit = MAX_VALUES if filters.sort == "last_seen" else MAX_RANKED_VALUES
     candidates = {}
-    for value, newest_at in values[:value_limit]:
-        text = reason_name(value) if filters.by == "reason" else value
-        key = UUID(md5(text.encode(), usedforsecurity=False).hexdigest())
-        candidates[value] = FacetCount(facet=filters.by, value=text, key=key, newest_at=newest_at)
-    if filters.sort == "last_seen":
-        # This order does not depend on the counts, so only one page needs to be counted.
-        keys = {row.key for row in _select_rows(candidates.values(), filters)}
-        candidates = {value: row for value, row in candidates.items() if row.key in keys}
+    for value, newest_at, message_type in values[:value_limit]:
+        text = reason_name(value) if filters.by == "reason" else message_type
+        candidates[value] = FacetCount(facet=filters.by, value=text, key=get_sort_key(text), newest_at=newest_at)
+    matches, is_late = _search(candidates.values(), filters.q)
+    # The order by time does not depend on the counts, so only one page needs to be counted.
+    keys = {row.key for row in (_select_rows(matches, filters) if filters.sort == "last_seen" else matches)}
+    candidates = {value: row for value, row in candidates.items() if row.key in keys}
 
     sql = _COUNT_VALUES.format(expression=expression, sql_type=sql_type)
     rows = [
@@ -197,9 +208,10 @@ def _get_indexed_page(filters: GroupFilter) -> FacetPage:
         )
         for value, open_count, total, oldest_at in fetch_all(sql, [list(candidates), COUNT_CAP + 1])
     ]
-    page = _paginate(rows, filters)
+    page = _paginate(rows, replace(filters, q=""))
     return replace(
         page,
+        is_late=is_late,
         count_cap=COUNT_CAP if any(row.is_capped for row in page.rows) else None,
         value_limit=value_limit if len(values) > value_limit else None,
     )
@@ -236,21 +248,22 @@ def _get_subject_page(filters: GroupFilter) -> FacetPage:
             facet="subject",
             value=f"{subject_type}:{subject_id}",
             subject=(subject_type, subject_id),
+            subject_key=subject_key,
             source=filters.source,
             key=key,
             open=open_count,
             total=total,
             newest_at=newest,
         )
-        for key, subject_type, subject_id, open_count, total, newest in records
+        for subject_key, key, subject_type, subject_id, open_count, total, newest in records
     ]
     page = _paginate(candidates, filters)
     if filters.source:
         return replace(page, truncated=True, scan_limit=SCAN_LIMIT) if scanned >= SCAN_LIMIT else page
-    exact_counts = counts.count_by_subject(row.key for row in page.rows)
+    exact_counts = counts.count_by_subject(row.subject_key for row in page.rows if row.subject_key)
     rows = []
     for row in page.rows:
-        by_status = exact_counts.get(row.key, {})
+        by_status = exact_counts.get(row.subject_key, {}) if row.subject_key else {}
         rows.append(replace(row, open=by_status.get(RecoveryStatus.PENDING, 0), total=sum(by_status.values())))
     return replace(page, rows=rows, value_limit=MAX_SUBJECTS if scanned > MAX_SUBJECTS else None)
 
@@ -261,7 +274,7 @@ def _fetch_candidates(sql: str, scan_limit: int, filters: GroupFilter) -> tuple[
     A search fetches every value, because it must compare masked text: even the length of a page filtered in SQL
     would reveal whether a secret matched.
     """
-    params: dict[str, Any] = {"scan_limit": scan_limit, "source": filters.source_table}
+    params: dict[str, Any] = {"scan_limit": scan_limit, "source": filters.source_table, "salt": get_sort_salt()}
     if not filters.q:
         after = _get_cursor_position(filters)
         condition = f"({filters.sort}, key) < (%(rank)s, %(key)s)" if after else "true"
@@ -273,26 +286,37 @@ def _fetch_candidates(sql: str, scan_limit: int, filters: GroupFilter) -> tuple[
 
 
 def _paginate(rows: Iterable[FacetCount], filters: GroupFilter) -> FacetPage:
-    selected = _select_rows(rows, filters)
+    matches, is_late = _search(rows, filters.q)
+    selected = _select_rows(matches, filters)
     if len(selected) <= filters.size:
-        return FacetPage(rows=selected)
+        return FacetPage(rows=selected, is_late=is_late)
     rank, key = _get_position(selected[filters.size - 1], filters.sort)
     cursor = Cursor(at=rank, id=key) if filters.sort == "last_seen" else CountCursor(count=rank, id=key)
-    return FacetPage(rows=selected[: filters.size], next=cursor)
+    return FacetPage(rows=selected[: filters.size], next=cursor, is_late=is_late)
 
 
 def _select_rows(rows: Iterable[FacetCount], filters: GroupFilter) -> Sequence[FacetCount]:
-    """Return the matching rows after the cursor in order: one page, plus one row if there are more."""
-    if term := filters.q.lower():
-        # Masking is slow, so the original is checked first.
-        rows = (row for row in rows if term in row.value.lower() and term in _mask_value(row).lower())
+    """Return the rows after the cursor in order: one page, plus one row if there are more."""
     if after := _get_cursor_position(filters):
         rows = (row for row in rows if _get_position(row, filters.sort) < after)
     return sorted(rows, key=lambda row: _get_position(row, filters.sort), reverse=True)[: filters.size + 1]
 
 
-def _mask_value(row: FacetCount) -> str:
-    return f"{mask_text(row.subject[0])}:{mask_subject(*row.subject)}" if row.subject else mask_text(row.value)
+def _search(rows: Iterable[FacetCount], term: str) -> tuple[list[FacetCount], bool]:
+    """Return the rows whose displayed value contains the term, and whether the time ran out.
+
+    Every value is masked first. Otherwise the time would show whether an original contains the term.
+    """
+    if not term:
+        return list(rows), False
+    deadline, term, matches = time.monotonic() + SEARCH_SECONDS, fold(term), []
+    for row in rows:
+        if time.monotonic() > deadline:
+            return matches, True
+        text = f"{mask_text(row.subject[0])}:{mask_subject(*row.subject)}" if row.subject else display_name(row.value)
+        if term in fold(text):
+            matches.append(row)
+    return matches, False
 
 
 def _get_position(row: FacetCount, sort: str) -> tuple[Any, UUID]:

@@ -13,6 +13,8 @@ from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter
 from deadletters.groups.queries import lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
 from deadletters.groups.queries.sources import SOURCE_GROUPS
+from deadletters.letters import search
+from deadletters.letters.masked import get_view_version
 from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
 from queues.core.redaction import mask_text
 
@@ -130,6 +132,7 @@ def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | 
         total=min(total, COUNT_CAP + 1),
         is_capped=total > COUNT_CAP,
         truncated=truncated,
+        is_indexing=bool(filters.q) and search.has_stale_rows(FailureGroup),
         scan_limit=SCAN_LIMIT,
     )
 
@@ -202,7 +205,7 @@ def get_suggestions() -> Mapping[str, Sequence[str]]:
 
 
 def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
-    groups = FailureGroup.objects.all()
+    groups = FailureGroup.objects.none() if filters.names_secret else FailureGroup.objects.all()
     if filters.state == "muted":
         groups = groups.filter(
             Q(muted_until__gt=now) | Q(muted_until_generation__isnull=False) | Q(muted_until_count__gt=F("letters"))
@@ -213,7 +216,9 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
         groups = groups.filter(Q(owner=None) | Q(owner="") if filters.is_unassigned else Q(owner=filters.owner))
     if filters.type:
         groups = groups.filter(message_type=filters.type)
-    if term := filters.q.lower():
+    if term := search.fold(filters.q):
         by_fingerprint = GroupFingerprint.objects.filter(fingerprint=term).values("group_id")
-        groups = groups.filter(Q(search_text__contains=term) | Q(pk__in=by_fingerprint))
+        groups = groups.filter(
+            Q(search_text__contains=term, rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
+        )
     return groups

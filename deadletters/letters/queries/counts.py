@@ -25,7 +25,7 @@ class LetterCount:
     Attributes:
         total: The number of letters.
         recoverable: How many of them are open or held.
-        is_capped: True if counting stopped early, so that `total` is a lower bound.
+        is_capped: True if counting stopped early, so that `total` is one more than the cap.
         is_recoverable_exact: False if `recoverable` is only an upper bound.
     """
 
@@ -43,7 +43,7 @@ def count_letters(
     Args:
         filters: The filter. Its cursor is ignored.
         now: The reference time for relative dates.
-        exactly: Keep counting past `listing.COUNT_CAP`.
+        exactly: Keep counting past `listing.COUNT_CAP` or `listing.SEARCH_COUNT_CAP`.
         querysets: `LetterPage.querysets`, if available, to avoid building them again.
     """
     if stored_count := read_counters(filters):
@@ -51,21 +51,22 @@ def count_letters(
     querysets = querysets or listing.get_querysets(filters, now)
     is_recoverable = Q(recovery_status__in=RECOVERABLE_STATUSES)
 
+    cap = listing.SEARCH_COUNT_CAP if filters.search_text or filters.reads_payloads else listing.COUNT_CAP
     if listing.requires_scan(filters) and not exactly:
         # A scan reads every row anyway, so both numbers come from one pass.
         total = recoverable = 0
         for letters in querysets:
-            statuses = letters.values("recovery_status")[: listing.COUNT_CAP + 1 - total]
+            statuses = letters.values("recovery_status")[: cap + 1 - total]
             counts = statuses.aggregate(total=Count("*"), recoverable=Count("recovery_status", filter=is_recoverable))
             total += counts["total"]
             recoverable += counts["recoverable"]
-        return LetterCount(total=total, recoverable=recoverable, is_capped=total > listing.COUNT_CAP)
+        return LetterCount(total=total, recoverable=recoverable, is_capped=total > cap)
 
     if exactly:
         total = sum(letters.count() for letters in querysets)
     else:
-        total = listing.count_capped(querysets, is_search=bool(filters.q))
-    is_capped = not exactly and total > listing.COUNT_CAP
+        total = listing.count_capped(querysets, cap, is_search=bool(filters.q))
+    is_capped = not exactly and total > cap
     if filters.status:
         recoverable = total if STATUSES[filters.status] in RECOVERABLE_STATUSES else 0
     elif total > RECOVERABLE_COUNT_LIMIT:
@@ -77,7 +78,7 @@ def count_letters(
 
 def read_counters(filters: LetterFilter) -> LetterCount | None:
     """Return an exact count from the counter tables, or None if they do not cover the filter."""
-    if filters.is_other_source or not set(filters.terms) <= {"status", "source", "disposition"}:
+    if filters.is_other_source or filters.names_secret or not set(filters.terms) <= {"status", "source", "disposition"}:
         return None
     lookups = {
         "recovery_status": STATUSES.get(filters.status),

@@ -1,33 +1,46 @@
 """Turn a `LetterFilter` into querysets and pages.
 
-Most filters are backed by an index and apply to every letter. The others (see `requires_scan`) are checked against the
-newest letters only, and the page reports that its results are truncated.
+Most filters are backed by an index and apply to every letter. A payload search reads every letter that the other terms
+select, until a deadline. The remaining filters (see `requires_scan`) are checked against the newest letters only. A
+page reports what it has skipped.
 
 A filter yields a list of disjoint querysets. There is usually one, but a group has one per fingerprint, so that
 PostgreSQL can read each in index order instead of sorting the whole group.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import connection
-from django.db.models import Q, QuerySet, UUIDField, Value
+from django.db import DatabaseError, connection
+from django.db.models import Q, QuerySet, TextChoices, UUIDField, Value
 from django.db.models.functions import Coalesce, Left
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
+from deadletters.conf import conf
+from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
 from deadletters.letters import search
-from deadletters.letters.queries import attributes, payload_search
-from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
-from deadletters.models import DeadLetter, DeadLetterSubject, GroupAlias, GroupFingerprint, RecoveryStatus
+from deadletters.letters.queries import payload_search, text_search
+from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterSubject,
+    GroupAlias,
+    GroupFingerprint,
+    LetterSearchEntry,
+    RecoveryStatus,
+)
 from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
-from queues.core.redaction import mask_subject
 
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
 COUNT_CAP = 10_000
+SEARCH_COUNT_CAP = 1_000
+"""The cap for a search, which reads two rows for each match that it counts."""
 
 SCAN_LIMIT = 20_000
 """Number of letters checked against a filter that has no index."""
@@ -40,7 +53,25 @@ MAX_FINGERPRINTS = 50
 MAX_CLOCK_SKEW = timedelta(minutes=1)
 """Letters dated further in the future than this are not reported as new."""
 
+FIRST_WINDOW = 200
+WINDOW_GROWTH = 10
+"""A payload search reads the letters in growing windows, so that it can stop early and knows how far it has come."""
+MAX_UNINDEXED = 1_000
+"""The most letters that an action masks itself, because the workers have not indexed them yet."""
+
 _MAX_UUID = UUID(int=2**128 - 1)
+
+
+class Skipped(TextChoices):
+    """Why a page may lack letters that match. See `LetterPage.skipped_messages`."""
+
+    SCAN = "scan", gettext_lazy("Only the newest %(limit)s letters were checked. Add until: to check older letters.")
+    INDEX = "index", gettext_lazy("Some letters are still being indexed and were not searched.")
+    HIDDEN = (
+        "hidden",
+        gettext_lazy("Some payloads are hidden or too large, and were not fully searched."),
+    )
+    DEADLINE = "deadline", gettext_lazy("The search reached its time limit, so older letters were not searched.")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,12 +81,17 @@ class LetterPage(CursorPage[LetterRow]):
     Attributes:
         newest: The cursor to pass to `count_newer` when polling for new letters.
         querysets: The matching letters on all pages, for counting.
-        is_indexing: True if this is a text search and some letters are not searchable yet.
+        skipped: Why letters may be missing. After `Skipped.DEADLINE`, the page can have few or no rows, and `next`
+            continues the search.
     """
 
     newest: Cursor | None
     querysets: Sequence[QuerySet[DeadLetter]] = ()
-    is_indexing: bool = False
+    skipped: Sequence[Skipped] = ()
+
+    @property
+    def skipped_messages(self) -> dict[str, str]:
+        return {reason.value: reason.label % {"limit": f"{self.scan_limit:,}"} for reason in self.skipped}
 
 
 def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
@@ -65,26 +101,45 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         filters: The filter, including the cursor and page size.
         now: The reference time for relative dates such as "24h".
     """
-    querysets, truncated = _scan(_apply_indexed_filters(filters, now), filters)
-    letters = fetch(querysets, filters.after, filters.size + 1)
+    candidates = _apply_indexed_filters(filters, now)
+    stopped_at = None
+    if filters.reads_payloads:
+        querysets = [_apply_scan_filters(letters, filters) for letters in candidates]
+        found, stopped_at, is_late = _search_payloads(candidates, filters, filters.size + 1)
+        letters = fetch([DeadLetter.objects.filter(pk__in=found)], None, filters.size + 1)
+        skipped = [Skipped.DEADLINE] if is_late else []
+    else:
+        querysets, truncated = _scan(candidates, filters)
+        letters = fetch(querysets, filters.after, filters.size + 1)
+        skipped = [Skipped.SCAN] if truncated else []
     rows = with_subjects(letters[: filters.size])
+    if (filters.reads_payloads or filters.search_text) and _exists(_get_unindexed(filters, now)):
+        skipped.append(Skipped.INDEX)
+    unsearchable = (_apply_scan_filters(letters, replace(filters, searchable="no")) for letters in candidates)
+    if filters.reads_payloads and not filters.searchable and _exists(list(unsearchable)):
+        skipped.append(Skipped.HIDDEN)
 
     # Using a future-dated letter as the newest would hide every arrival until that date.
     cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
     return LetterPage(
         rows=rows,
-        next=get_cursor(rows[-1]) if len(letters) > filters.size else None,
+        next=get_cursor(rows[-1]) if len(letters) > filters.size else stopped_at,
         newest=next(cursors, Cursor(at=now, id=_MAX_UUID)) if rows else None,
-        truncated=truncated,
+        truncated=bool(skipped),
         scan_limit=get_scan_limit(filters),
         querysets=querysets,
-        is_indexing=is_waiting_for_index(filters),
+        skipped=skipped,
     )
 
 
-def get_rows(filters: LetterFilter, limit: int, *, now: datetime) -> Sequence[LetterRow]:
-    """Return up to `limit` matching rows after the filter's cursor, newest first."""
-    return with_subjects(fetch(get_querysets(filters, now), filters.after, limit))
+def iter_pages(filters: LetterFilter, limit: int, *, size: int, now: datetime) -> Iterator[LetterPage]:
+    """Yield pages of `size` rows until they have `limit` rows in all, or a payload search reaches its deadline."""
+    while limit > 0:
+        page = get_page(replace(filters, size=min(size, limit)), now=now)
+        yield page
+        if not isinstance(page.next, Cursor) or Skipped.DEADLINE in page.skipped:
+            return
+        filters, limit = replace(filters, after=page.next), limit - len(page.rows)
 
 
 def get_cursor(row: LetterRow) -> Cursor:
@@ -94,48 +149,77 @@ def get_cursor(row: LetterRow) -> Cursor:
 
 def get_querysets(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     """Return the matching letters within the scan limit, as disjoint querysets."""
-    querysets, _truncated = _scan(_apply_indexed_filters(filters, now), filters)
+    candidates = _apply_indexed_filters(filters, now)
+    if filters.reads_payloads:
+        return [_apply_scan_filters(letters, filters) for letters in candidates]
+    querysets, _truncated = _scan(candidates, filters)
     return querysets
+
+
+def select_matching(
+    filters: LetterFilter, *, now: datetime, include_recovered: bool = False
+) -> Sequence[QuerySet[DeadLetter]]:
+    """Return the letters that are known to match, without a scan limit, as disjoint querysets.
+
+    Recovered letters are included only with `include_recovered`, or if the filter asks for that status.
+    """
+    candidates = _apply_indexed_filters(filters, now, include_recovered=include_recovered)
+    return [_apply_scan_filters(letters, filters) for letters in candidates]
 
 
 def select_for_action(
     filters: LetterFilter, *, now: datetime, include_recovered: bool = False
 ) -> Sequence[QuerySet[DeadLetter]]:
-    """Return every matching letter, without a scan limit, as disjoint querysets.
+    """Like `select_matching`, but return every matching letter or none.
 
-    Recovered letters are included only with `include_recovered`, or if the filter asks for that status.
+    New letters keep arriving during an incident, so a few that are not indexed yet are masked and checked here.
 
     Raises:
-        ValidationError: The filter searches more payloads than can be scanned.
+        ValidationError: The filter searches letters that are not indexed yet, or payloads that are hidden or too large.
     """
-    if filters.reads_payloads and is_scan_truncated(filters, now):
-        message = _("Only the newest %(limit)s payloads can be searched. Narrow the filter.")
-        raise ValidationError(message % {"limit": f"{payload_search.SCAN_LIMIT:,}"}, code="too_many_payloads")
-    querysets = [_apply_scan_filters(letters, filters) for letters in _apply_indexed_filters(filters, now)]
-    if filters.status or include_recovered:
+    if not (filters.reads_payloads or filters.search_text):
+        return select_matching(filters, now=now, include_recovered=include_recovered)
+    stale = _get_unindexed(filters, now, include_recovered=include_recovered)
+    stale_ids = [pk for letters in stale for pk in letters.values_list("pk", flat=True)[: MAX_UNINDEXED + 1]]
+    entries = []
+    if len(stale_ids) <= MAX_UNINDEXED:
+        entries = list(search.build_entries(stale_ids, time.monotonic() + _get_search_seconds()))
+    if DeadLetter.objects.filter(pk__in=set(stale_ids) - {entry.pk for entry in entries}).exists():
+        message = _("Some letters are still being indexed, so the search is incomplete. Try again later.")
+        raise ValidationError(message, code="not_indexed")
+
+    def select(terms: LetterFilter) -> list[QuerySet[DeadLetter]]:
+        indexed = select_matching(terms, now=now, include_recovered=include_recovered)
+        querysets = [letters.exclude(pk__in=stale_ids) for letters in indexed]
+        if matched_ids := [entry.pk for entry in entries if _match_entry(entry, terms)]:
+            others = select_matching(_without_search(terms), now=now, include_recovered=include_recovered)
+            querysets += [letters.filter(pk__in=matched_ids) for letters in others]
         return querysets
-    return [
-        letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])
-        for letters in querysets
-    ]
+
+    if filters.reads_payloads and not filters.searchable and _exists(select(replace(filters, searchable="no"))):
+        message = _("Some payloads are hidden or too large to search. Add the filter searchable:yes to leave them out.")
+        raise ValidationError(message, code="not_searchable")
+    return select(filters)
 
 
 def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     """Return querysets of the matching letters on either side of the cursor, each ordered nearest first."""
-    limit = payload_search.SCAN_LIMIT if filters.reads_payloads else ADJACENT_SCAN_LIMIT
     directions = [(newer_than(cursor), ("dead_lettered_at", "dead_letter_id")), (older_than(cursor), ORDER)]
     querysets = []
     for letters in _apply_indexed_filters(filters, now):
         for condition, ordering in directions:
             side = letters.filter(condition)
             if requires_scan(filters):
-                side = DeadLetter.objects.filter(pk__in=side.order_by(*ordering).values("pk")[:limit])
+                side = DeadLetter.objects.filter(pk__in=side.order_by(*ordering).values("pk")[:ADJACENT_SCAN_LIMIT])
             querysets.append(_apply_scan_filters(side, filters).order_by(*ordering))
     return querysets
 
 
 def count(filters: LetterFilter, cap: int, *, now: datetime) -> int:
-    """Count the matching letters, stopping at `cap` + 1."""
+    """Count the matching letters, stopping at `cap` + 1 or at the deadline of a payload search."""
+    if filters.reads_payloads:
+        found, _stopped_at, _is_late = _search_payloads(_apply_indexed_filters(filters, now), filters, cap + 1)
+        return len(found)
     return count_capped(get_querysets(filters, now), cap, is_search=bool(filters.q))
 
 
@@ -158,7 +242,9 @@ def count_capped(querysets: Sequence[QuerySet[DeadLetter]], cap: int = COUNT_CAP
 
 def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
     """Return letters by id, with only their list columns loaded. Purged letters are omitted."""
-    return DeadLetter.objects.only(*LIST_FIELDS, "stream_id").in_bulk(list(dead_letter_ids))
+    letters = DeadLetter.objects.only(*LIST_FIELDS, "stream_id").in_bulk(list(dead_letter_ids))
+    load_error_lines(letters.values())
+    return letters
 
 
 def get_subject_key(subject_type: str, subject_id: str) -> UUID:
@@ -174,24 +260,11 @@ def requires_scan(filters: LetterFilter) -> bool:
         return True
     if filters.exact_id is not None:
         return False
-    return bool(_get_unindexed_condition(filters) or (filters.q and not search.can_use_index(filters.q)))
-
-
-def is_scan_truncated(filters: LetterFilter, now: datetime) -> bool:
-    """Return True if the scan limit leaves some letters unchecked."""
-    _querysets, truncated = _scan(_apply_indexed_filters(filters, now), filters)
-    return truncated
-
-
-def is_waiting_for_index(filters: LetterFilter) -> bool:
-    """Return True if the filter is a text search and some letters are not searchable yet."""
-    return bool(filters.q) and filters.exact_id is None and search.has_unindexed_letters()
+    return bool(_get_unindexed_condition(filters) or (filters.q and not text_search.can_use_index(filters.q)))
 
 
 def get_scan_limit(filters: LetterFilter) -> int:
     """Return the number of letters that are checked if the filter requires a scan."""
-    if filters.reads_payloads:
-        return payload_search.SCAN_LIMIT
     indexed = ("type", "reason", "status", "source", "again", "owner", "subject", "stream", "group", "fingerprint")
     return FILTERED_SCAN_LIMIT if any(getattr(filters, name) for name in indexed) else SCAN_LIMIT
 
@@ -210,7 +283,11 @@ def newer_than(cursor: Cursor | None) -> Q:
     return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gt=cursor.id))
 
 
-def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
+def _apply_indexed_filters(
+    filters: LetterFilter, now: datetime, *, include_recovered: bool = True
+) -> Sequence[QuerySet[DeadLetter]]:
+    if filters.names_secret:
+        return [DeadLetter.objects.filter(pk__isnull=True)]  # `none()` has no SQL for a subquery.
     since, until = filters.times(now)
     lookups = {
         "recovery_status": STATUSES.get(filters.status),
@@ -223,6 +300,8 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
     }
     letters: QuerySet[DeadLetter] = DeadLetter.objects.all()
     letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
+    if not (filters.status or include_recovered):
+        letters = letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])
     if filters.is_other_source:
         letters = letters.exclude(source_table__in=list(SOURCES.values()))
     if filters.again:
@@ -243,12 +322,10 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
             subject_key=get_subject_key(subject_type, subject_id), type=subject_type, id=subject_id
         )
         letters = letters.filter(pk__in=subjects.values("dead_letter_id"))
-        if mask_subject(subject_type, subject_id) != subject_id:
-            return [letters.none()]  # A match would confirm a guess at a masked value.
     if (uuid := filters.exact_id) is not None:
         letters = letters.filter(Q(pk=uuid) | Q(source_id=uuid) | Q(original_id=uuid) | Q(stream_id=uuid))
-    elif search.can_use_index(filters.q):
-        letters = search.filter_letters(letters, filters.q)
+    elif text_search.can_use_index(filters.q):
+        letters = text_search.filter_letters(letters, filters.q)
     if filters.group_id is None:
         return [letters]
 
@@ -261,17 +338,96 @@ def _apply_indexed_filters(filters: LetterFilter, now: datetime) -> Sequence[Que
 
 
 def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
-    candidates = letters
-    if filters.payload:
-        letters = letters.filter(pk__in=payload_search.find_ids(candidates, filters.payload))
-    if filters.attribute:
-        letters = letters.filter(pk__in=attributes.find_ids(candidates, filters.attribute))
-    if filters.q and not search.can_use_index(filters.q):
-        letters = search.filter_letters(letters, filters.q)
+    if filters.reads_payloads:
+        letters = payload_search.filter_letters(letters, filters)
+    if filters.q and not text_search.can_use_index(filters.q):
+        letters = text_search.filter_letters(letters, filters.q)
     return letters.filter(_get_unindexed_condition(filters))
 
 
+def _without_search(filters: LetterFilter) -> LetterFilter:
+    return replace(filters, payload="", attribute="", searchable="", q="" if filters.search_text else filters.q)
+
+
+def _match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
+    has_text = search.fold(filters.search_text) in (entry.text or "")
+    return has_text and (not filters.reads_payloads or payload_search.match_entry(entry, filters))
+
+
+def _get_unindexed(
+    filters: LetterFilter, now: datetime, *, include_recovered: bool = True
+) -> Sequence[QuerySet[DeadLetter]]:
+    """Return the letters that the other terms select, but that a search cannot read yet."""
+    if not search.has_stale_rows(LetterSearchEntry):
+        return []
+    querysets = select_matching(_without_search(filters), now=now, include_recovered=include_recovered)
+    return [letters.filter(pk__in=search.get_stale(LetterSearchEntry).values("pk")) for letters in querysets]
+
+
+def _exists(querysets: Sequence[QuerySet[DeadLetter]]) -> bool:
+    return bool(querysets) and count_capped(querysets, 0, is_search=True) > 0
+
+
+def _get_search_seconds() -> float:
+    return conf().page_timeout_seconds / 2
+
+
+def _search_payloads(
+    candidates: Sequence[QuerySet[DeadLetter]], filters: LetterFilter, limit: int
+) -> tuple[list[UUID], Cursor | None, bool]:
+    """Find up to `limit` matching letters after the filter's cursor, newest first.
+
+    Returns:
+        Their IDs; the cursor from which to continue, if the deadline passed after some progress; and whether it passed.
+    """
+    deadline = time.monotonic() + _get_search_seconds()
+    found: list[UUID] = []
+    start, size = filters.after, FIRST_WINDOW
+    while time.monotonic() < deadline:
+        remaining = [letters.filter(older_than(start)) for letters in candidates]
+        try:
+            with statement_timeout(deadline - time.monotonic()):
+                ends = _get_newest_keys(remaining, 1, offset=size - 1)
+            end = Cursor(at=ends[0][0], id=ends[0][1]) if ends else None
+            window = [letters.filter(_up_to(end)) for letters in remaining]
+            # The array hides the limit from the planner. It would expect an early match, and look up each payload.
+            matches = [
+                DeadLetter.objects.filter(text_search.is_among(_apply_scan_filters(letters, filters).values("pk")))
+                for letters in window
+            ]
+            with statement_timeout(deadline - time.monotonic()):
+                found += [pk for _at, pk in _get_newest_keys(matches, limit - len(found))]
+        except DatabaseError as error:
+            if not is_timeout(error):
+                raise
+            break
+        if end is None or len(found) == limit:
+            return found, None, False
+        start, size = end, size * WINDOW_GROWTH
+    return found, None if start == filters.after else start, True
+
+
+def _up_to(cursor: Cursor | None) -> Q:
+    """Match the letters that `older_than` does not match, or all letters if the cursor is None."""
+    if cursor is None:
+        return Q()
+    return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gte=cursor.id))
+
+
+def _get_newest_keys(
+    querysets: Sequence[QuerySet[DeadLetter]], limit: int, offset: int = 0
+) -> list[tuple[datetime, UUID]]:
+    """Return the newest `limit` sort keys that follow the first `offset` letters of any of the querysets."""
+    first, *others = (
+        letters.order_by(*ORDER).values_list("dead_lettered_at", "dead_letter_id")[offset : offset + limit]
+        for letters in querysets
+    )
+    return list(first.union(*others, all=True).order_by(*ORDER)[:limit] if others else first)
+
+
 def _get_unindexed_condition(filters: LetterFilter) -> Q:
+    if filters.names_secret:
+        return Q()
     lookups = {
         "cause": filters.cause,
         "operator_disposition": filters.disposition_number,

@@ -1,46 +1,60 @@
-"""Search the masked payloads of the newest letters. Payloads are not indexed."""
+"""The `payload`, `attribute` and `searchable` filters. They read only the stored, masked views of letters."""
 
 import json
-from collections.abc import Sequence
-from uuid import UUID
+import re
 
-from django.db.models import Func, IntegerField, QuerySet, TextField
-from django.db.models.functions import Cast
+from django.db.models import Q, QuerySet, Value
+from django.db.models.functions import StrIndex
+from django.db.models.lookups import GreaterThan
 
-from deadletters.models import DeadLetter
-from queues.core.masking import MaskedJSON, mask_json
+from deadletters.filters import LetterFilter
+from deadletters.letters.search import fold, get_current_entries
+from deadletters.models import DeadLetter, LetterSearchEntry
+from deadletters.parsing.attributes import MISSING, get_root
 
-SCAN_LIMIT = 1_000
-MAX_BYTES = 64 * 1024
-"""Payloads with a larger stored (compressed) size are skipped."""
-MAX_CHARACTERS = 128 * 1024
-"""Only the beginning of a longer payload is searched."""
-
-
-class StoredBytes(Func):
-    """The size of a value on disk, which PostgreSQL knows without loading the value."""
-
-    function = "pg_column_size"
-    output_field = IntegerField()
+# Pages put spaces between the parts of a JSON document, and the stored text has none.
+_JSON_SPACE = re.compile(r'(?<=":)\s+|(?<=[,{\[])\s+(?=")')
 
 
-def find_ids(letters: QuerySet[DeadLetter], term: str) -> Sequence[UUID]:
-    """Return the ids of those among the newest SCAN_LIMIT letters whose masked payload contains the term."""
-    escaped_term = json.dumps(term, ensure_ascii=False)[1:-1]
-    newest = letters.order_by("-dead_lettered_at", "-dead_letter_id").values("pk")[:SCAN_LIMIT]
-    candidates = (
-        DeadLetter.objects.alias(size=StoredBytes("envelope"))
-        .annotate(body=Cast("envelope", TextField()))
-        .filter(pk__in=newest, size__lte=MAX_BYTES, body__icontains=escaped_term)
-    )
-    # SQL matched the original text. Check again after masking, so that results do not disclose secrets.
-    return [
-        letter_id
-        for letter_id, body in candidates.values_list("pk", "body")
-        if escaped_term.casefold() in _mask(body).text.casefold()
-    ]
+def filter_letters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
+    """Keep the letters whose stored view is current and matches. The payloads have no index, so this reads each one.
+
+    `searchable:no` selects the letters that do not match, but might if they could be searched completely.
+    """
+    matches = Q()
+    if filters.payload:
+        for text in _get_spellings(filters.payload):
+            matches |= Q(GreaterThan(StrIndex("payload", Value(text)), 0))  # Unlike LIKE, this does not backtrack.
+    is_complete = Q(hidden_reason="") if filters.payload or not filters.attribute else Q()
+    if filters.attribute:
+        was_examined = Q(attributes__contains=[get_root(filters.attribute)])
+        has_attribute = Q(attributes__contains=[filters.attribute.removeprefix(MISSING)])
+        matches &= was_examined & ~has_attribute if filters.attribute.startswith(MISSING) else has_attribute
+        is_complete &= was_examined
+
+    entries = get_current_entries()
+    if filters.searchable == "no":
+        entries = entries.filter(~is_complete, ~matches, is_incomplete=True)
+    else:
+        entries = entries.filter(matches or is_complete)
+    return letters.filter(pk__in=entries.values("pk"))
 
 
-def _mask(envelope: str) -> MaskedJSON:
-    document = mask_json(envelope)
-    return document.get("event_data") or document
+def match_entry(entry: LetterSearchEntry, filters: LetterFilter) -> bool:
+    """Apply the conditions of `filter_letters` to an entry that is not saved."""
+    matches = any(text in (entry.payload or "") for text in _get_spellings(filters.payload))
+    is_complete = not entry.hidden_reason if filters.payload or not filters.attribute else True
+    if filters.attribute:
+        was_examined = get_root(filters.attribute) in (entry.attributes or ())
+        has_attribute = filters.attribute.removeprefix(MISSING) in (entry.attributes or ())
+        matches &= was_examined and not has_attribute if filters.attribute.startswith(MISSING) else has_attribute
+        is_complete &= was_examined
+    if not (filters.payload or filters.attribute):
+        matches = is_complete
+    return not (is_complete or matches) if filters.searchable == "no" else matches
+
+
+def _get_spellings(term: str) -> list[str]:
+    """Return the texts to look for. A term can be part of a value, or be copied from a page with its JSON syntax."""
+    spellings = (term, json.dumps(term, ensure_ascii=False)[1:-1], _JSON_SPACE.sub("", term))
+    return list(dict.fromkeys(map(fold, spellings)))

@@ -1,13 +1,18 @@
 """Rows of the letter list."""
 
-from collections.abc import Iterable, Sequence
+import time
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from django.db.models import Count, Window
+from django.db.models import Count, Func, IntegerField, Q, Window
+from django.utils.translation import gettext as _
 
 from deadletters.letters.actions import TRIAGE_COLUMNS
+from deadletters.letters.search import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.parsing.error_lines import get_error_line
+from queues.core.redaction import mask_text
 
 LIST_FIELDS = (
     "dead_letter_id",
@@ -16,7 +21,6 @@ LIST_FIELDS = (
     "message_type",
     "failure_reason",
     "cause",
-    "error_line",
     "attempts_when_dlq",
     "occurrence_count",
     "held_by_group",
@@ -28,6 +32,12 @@ LIST_FIELDS = (
 )
 """The columns that lists load. Payloads and full error texts are left out because they can be very large."""
 
+# Limits for masking the errors of letters that are not indexed yet.
+MAX_ERROR_BYTES = 64_000
+ERRORS_PER_QUERY = 100
+MASKING_SECONDS = 1
+MASKING_SECONDS_PER_LETTER = 0.005
+
 
 @dataclass(frozen=True, kw_only=True)
 class LetterRow:
@@ -38,8 +48,27 @@ class LetterRow:
     more_subjects: int
 
 
+def load_error_lines(letters: Collection[DeadLetter]) -> None:
+    """Set each letter's `error_line` to the masked line, in memory. Makes one query if all letters are indexed."""
+    letter_ids = [letter.pk for letter in letters]
+    lines = dict(get_current_entries().filter(pk__in=letter_ids).values_list("pk", "error_line"))
+    stale_ids = [pk for pk in letter_ids if pk not in lines]
+    deadline = time.monotonic() + MASKING_SECONDS + MASKING_SECONDS_PER_LETTER * len(stale_ids)
+    size = Func("error_text", function="octet_length", output_field=IntegerField())
+    errors = DeadLetter.objects.alias(size=size).filter(Q(size__lte=MAX_ERROR_BYTES) | Q(error_text=None))
+    for start in range(0, len(stale_ids), ERRORS_PER_QUERY):
+        for pk, error in errors.filter(pk__in=stale_ids[start : start + ERRORS_PER_QUERY]).values_list(
+            "pk", "error_text"
+        ):
+            if time.monotonic() < deadline:
+                lines[pk] = get_error_line(error and mask_text(error))
+    for letter in letters:
+        letter.error_line = lines[letter.pk] if letter.pk in lines else _("The error has not been indexed yet.")
+
+
 def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[LetterRow]:
-    """Build a row for each letter, loading the subjects in one query."""
+    """Build a row for each letter, loading the error lines and the subjects."""
+    load_error_lines(letters)
     first_subjects = (
         DeadLetterSubject.objects.filter(dead_letter__in=letters)
         .annotate(total=Window(Count("*"), partition_by="dead_letter_id"))

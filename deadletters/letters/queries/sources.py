@@ -34,6 +34,7 @@ def check_source(source: str) -> None:
     if not source or source in (*SOURCES, OTHER_SOURCES, *get_connectors()):
         return
     stored = (model.objects.filter(source_table=source).values("source_table") for model in (SourceCount, GroupDelta))
-    if not RemoteSource.objects.filter(name=source).values("name").union(*stored, all=True).exists():
+    known = RemoteSource.objects.filter(name=source).values("name").union(*stored, all=True)
+    if mask_text(source) != source or not known.exists():  # The answer must not confirm a guess at a masked name.
         params = {"source": source, "sources": ", ".join(list_sources()[:20] or SOURCES)}
         raise ValidationError(_("Unknown source “%(source)s”. Try one of %(sources)s."), code="invalid", params=params)

@@ -139,7 +139,7 @@ def select_for_purge(filters: LetterFilter) -> Sequence[QuerySet[DeadLetter]]:
     never included.
 
     Raises:
-        ValidationError: The filter searches more payloads than can be scanned.
+        ValidationError: The filter's search is incomplete. See `listing.select_for_action`.
     """
     now = database_now()
     filters = filters.frozen_at(now)

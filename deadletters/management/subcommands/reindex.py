@@ -9,7 +9,7 @@ from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, a
 
 
 def register(subparsers: Any) -> None:
-    description = "rebuild the masked error lines and search text; run this after changing the masking rules"
+    description = "rebuild the masked search index now; workers do this by themselves when the masking rules change"
     parser = add_subcommand(subparsers, "reindex", handle_reindex, description)
     parser.add_argument("--pending", action="store_true", help="only index pending rows, such as after an interruption")
     parser.add_argument("--seconds", type=float, default=3600, help="time limit for indexing (default: %(default)s)")
@@ -21,7 +21,7 @@ def handle_reindex(context: Context) -> int:
         log.record(actor=actor, action="reindex")
         search.clear_index()
     indexed = search.update_index(context.options.seconds)
-    has_more = search.has_pending_rows()
+    has_more = search.has_stale_rows()
     context.write_result({"indexed": indexed, "has_more": has_more}, f"Indexed {indexed:,} rows.")
     if has_more:
         context.write_message("Some rows are still pending. Run again with --pending, or leave them to the workers.")

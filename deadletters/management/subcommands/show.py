@@ -2,13 +2,12 @@
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from itertools import islice
 from typing import Any
 from uuid import UUID
 
 from django.utils import timezone
 
-from deadletters.filters import Cursor, LetterFilter
+from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
@@ -36,19 +35,21 @@ def handle_list(context: Context) -> int:
     now = timezone.now()
     limit = get_limit(context.options)
     filters = get_filter(context.options, LetterFilter, after=context.options.after)
-    rows = iter(export_letters.list_letters(filters=filters, user=context.user, limit=limit + 1, now=now))
-    cursor = None
-    for row in islice(rows, limit):
-        cursor = Cursor(at=datetime.fromisoformat(row["dead_lettered_at"]), id=UUID(row["dead_letter_id"]))
-        error = "(no error recorded)" if row["error"] is None else row["error"] or "(empty error)"
-        line = f"{cursor.id}  {cursor.at:%Y-%m-%d %H:%M:%S}  {row['status']:<10}  {row['type']}  {error}"
-        context.write_result(row, line)
-    if next(rows, None):
-        context.write_message(f"More letters match. Continue with --after={cursor}")
-    if listing.is_waiting_for_index(filters):
-        context.write_message("Some letters are still being indexed and were not searched.")
-    if listing.is_scan_truncated(filters, now):
-        context.write_message("Only the newest letters were searched, because this filter cannot use an index.")
+    skipped, cursor = {}, None
+    for page, rows in export_letters.list_letters(filters=filters, user=context.user, limit=limit, now=now):
+        skipped.update(page.skipped_messages)
+        cursor = page.next
+        for row in rows:
+            failed_at = f"{datetime.fromisoformat(row['dead_lettered_at']):%Y-%m-%d %H:%M:%S}"
+            error = "(no error recorded)" if row["error"] is None else row["error"] or "(empty error)"
+            context.write_result(
+                row, f"{row['dead_letter_id']}  {failed_at}  {row['status']:<10}  {row['type']}  {error}"
+            )
+    for message in skipped.values():
+        context.write_message(message)
+    if cursor:
+        verb = "may match" if listing.Skipped.DEADLINE in skipped else "match"
+        context.write_message(f"More letters {verb}. Continue with --after={cursor}")
     return SUCCESS
 
 

@@ -17,6 +17,7 @@ from queues import stats
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import RetryLimits, attempts_used
+from queues.core.redaction import mask_and_truncate
 from queues.core.registry import Handler, registry
 from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL, Queue
 from queues.models import (
@@ -42,6 +43,8 @@ COUNT_CAP = 1_000
 SCAN_LIMIT = 10_000
 """Messages examined, earliest due first, for filters that no index supports."""
 MAX_ERROR_LENGTH = 400
+LOADED_ERROR_LENGTH = 5_000
+"""Far more of an error is masked than is shown, because a truncated secret may not be recognised."""
 
 ORDER = ("scheduled_for", "position")
 
@@ -139,6 +142,8 @@ class MessagePage(CursorPage[QueuedMessage]):
 def get_page(source: str, filters: MessageFilter) -> MessagePage:
     """Return a page of matching messages, ordered by due time, or by position when filtered to one stream."""
     now = database_now()
+    if filters.names_secret:
+        return MessagePage(rows=[], total=0, now=now)
     lookups = {field: value for name, field in _UNINDEXED_FILTERS.items() if (value := getattr(filters, name, ""))}
     if filters.state == "stopped":
         del lookups["state"]  # The due-time index finds stopped messages exactly.
@@ -197,7 +202,7 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
         held_by=Subquery(stream.values("held_by")[:1]),
         stream_lease=Subquery(stream.values("lease_expiry")[:1]),
         stream_instance=Subquery(stream.values("instance_id")[:1]),
-        error_line=Left("error", MAX_ERROR_LENGTH),
+        error_line=Left("error", LOADED_ERROR_LENGTH),
         state=Case(
             When(Q(lease_expiry__gt=now) | is_leased_with_stream, then=Value("in_flight")),
             When(scheduled_for__gte=STOPPED_UNTIL, then=Value("stopped")),
@@ -257,7 +262,8 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 max_attempts=limits.max_attempts,
                 delays=row.delays,
                 max_delays=limits.max_delays,
-                error_line=None if row.error_line is None else row.error_line.strip().partition("\n")[0],
+                error_line=row.error_line
+                and mask_and_truncate(row.error_line.strip(), MAX_ERROR_LENGTH).partition("\n")[0],
                 delay_reason=last_outcomes.get(
                     row.pk, "" if row.attempts else "released" if row.error_line else "sent"
                 ),

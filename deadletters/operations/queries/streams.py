@@ -8,6 +8,7 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 
 from deadletters.filters import CursorPage, StreamCursor, StreamFilter
+from deadletters.letters.queries.rows import load_error_lines
 from deadletters.models import DeadLetter
 from queues.core.sources import Queue
 from queues.models import CircuitState, Destination, Stream
@@ -47,9 +48,11 @@ def get_blocked_streams(filters: StreamFilter) -> CursorPage[BlockedStream]:
 
 def get_blocking_letters(streams: Sequence[BlockedStream]) -> Mapping[UUID, DeadLetter]:
     """Return the letters that block the streams, by id. Deleted letters are omitted."""
-    columns = ("dead_letter_id", "message_type", "error_line", "dead_lettered_at", "recovery_status", "source_id")
+    columns = ("dead_letter_id", "message_type", "dead_lettered_at", "recovery_status", "source_id")
     ids = {stream.held_by for stream in streams}
-    return {letter.pk: letter for letter in DeadLetter.objects.filter(pk__in=ids).only("source_table", *columns)}
+    letters = DeadLetter.objects.only("source_table", *columns).in_bulk(ids)
+    load_error_lines(letters.values())
+    return letters
 
 
 def count_waiting(streams: Sequence[BlockedStream]) -> Mapping[BlockedStream, int]:

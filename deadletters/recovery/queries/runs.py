@@ -17,7 +17,6 @@ from deadletters.filters.selection import Matching, parse_scope
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries import listing
 from deadletters.models import (
-    DeadLetter,
     FailureGroup,
     GroupAlias,
     GroupFingerprint,
@@ -27,7 +26,6 @@ from deadletters.models import (
 )
 from deadletters.models.reasons import ItemReason, format_reason
 from deadletters.recovery.plan import Plan
-from queues.core.redaction import mask_text
 
 COUNT_CAP = 10_000
 MAX_REASONS = 50
@@ -237,8 +235,8 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     differently = items.filter(state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
     sample = again.union(differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
     states = {letter_id: state for letter_id, state, _ in sample}
-    letters = DeadLetter.objects.filter(pk__in=list(states)).exclude(error_line=None)
-    errors = sorted((states[pk], mask_text(line or "")) for pk, line in letters.values_list("pk", "error_line"))
+    letters = listing.get_summaries(states).values()
+    errors = sorted((states[letter.pk], letter.error_line) for letter in letters if letter.error_line is not None)
     return [(state, line, count) for (state, line), count in Counter(errors).most_common(MAX_ERRORS)]
 
 
@@ -252,7 +250,7 @@ def count_new_matches(run: RecoveryRun) -> int:
         return 0
     is_in_run = Exists(run.items.filter(dead_letter_id=OuterRef("pk")))
     count = 0
-    for queryset in listing.select_for_action(scope.filters, now=timezone.now()):
+    for queryset in listing.select_matching(scope.filters, now=timezone.now()):
         newer = queryset.filter(~is_in_run, dead_lettered_at__gt=run.snapshot_at).values("pk")
         count += newer[: COUNT_CAP + 1 - count].count()
     return count

@@ -21,6 +21,7 @@ from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
 from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
+from deadletters.letters.descriptions import described
 from deadletters.letters.queries import timeline
 from deadletters.letters.queries.rows import with_subjects
 from deadletters.letters.services.notes import select_group_letters
@@ -163,7 +164,7 @@ def _get_header_context(
         (_("Fixed only for"), group.state == GroupState.FIXED and group.fixed_sources),
     )
     return {
-        "group": group,
+        "group": described(group),
         "row": row,
         "forms": forms,
         "filters": LetterFilter(group=str(group.pk), source=source_filter.source),

@@ -14,9 +14,9 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.core import dates
 from deadletters.core.fields import ReasonField
-from deadletters.core.labels import group_title
 from deadletters.filters import SIZES
 from deadletters.groups import merging, services
+from deadletters.letters.descriptions import described, group_title
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.models import Disposition, FailureGroup, GroupState
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField, VersionedActionForm
@@ -50,7 +50,7 @@ def describe_triage(group: FailureGroup) -> dict[str, str]:
 
 def describe_group(group: FailureGroup) -> str:
     """Return a group's title and sample message, masked, for use in a list of choices."""
-    title, message = group_title(group), mask_text(group.sample_message)
+    title, message = group_title(group), mask_text(described(group).sample_message)
     return Truncator(message if message.startswith(title) else f"{title}: {message}".removesuffix(": ")).chars(160)
 
 

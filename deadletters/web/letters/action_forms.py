@@ -20,9 +20,10 @@ from deadletters.core.digests import get_digest
 from deadletters.core.fields import ReasonField
 from deadletters.letters.actions import ACTIONS, Action
 from deadletters.letters.forms import LetterTriageForm
+from deadletters.letters.masked import mask_field
 from deadletters.letters.queries.detail import get_last_actor
 from deadletters.models import DeadLetter
-from deadletters.parsing.error_lines import mask_error_line
+from deadletters.parsing.error_lines import get_error_line
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField
 from queues.core.redaction import mask_text
 
@@ -49,7 +50,7 @@ def describe_state(letter: DeadLetter) -> dict[str, str]:
     values = {
         _("Status"): letter.get_recovery_status_display(),
         _("Times dead-lettered"): letter.occurrence_count,
-        _("Error"): mask_error_line(letter.error_line or ""),
+        _("Error"): get_error_line(mask_field(letter.error_text)),
         _("Payload version"): letter.edited_version or 1,
         _("Decision"): letter.get_operator_disposition_display(),
         _("Owner"): letter.owner,

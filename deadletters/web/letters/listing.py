@@ -1,5 +1,6 @@
 """The list of dead letters."""
 
+from dataclasses import replace
 from typing import Any
 
 from django.core.exceptions import ValidationError
@@ -14,7 +15,7 @@ from deadletters.core.sections import load_section
 from deadletters.filters import MAX_SEARCH, SIZES, LetterFilter, format_search, parse_search
 from deadletters.filters.search import SEARCH_FIELDS
 from deadletters.groups.queries.filter_objects import get_filter_objects
-from deadletters.letters.queries import counts, listing, payload_search
+from deadletters.letters.queries import counts, listing
 from deadletters.letters.queries.sources import check_source
 from deadletters.models import DeadLetter
 from deadletters.web.common import cli_hints
@@ -118,6 +119,8 @@ def _render_list(
     page = listing.get_page(filters, now=now)
 
     def count_letters() -> counts.LetterCount:
+        if listing.Skipped.DEADLINE in page.skipped and not count_exactly:
+            return replace(counts.count_rows(page.rows), total=len(page.rows) + 1, is_capped=True)
         if page.next is None and filters.after is None:
             return counts.count_rows(page.rows)
         return counts.count_letters(filters, now=now, exactly=count_exactly, querysets=page.querysets)
@@ -129,8 +132,6 @@ def _render_list(
         "has_letters": bool(page.rows) or DeadLetter.objects.exists(),
         "can_act": can_act(request.user),
         "page_sizes": SIZES,
-        "max_payload_bytes": payload_search.MAX_BYTES,
-        "max_payload_characters": payload_search.MAX_CHARACTERS,
         "commands": cli_hints.for_list(request, filters),
     }
     return render(request, "deadletters/letters/list.html", context)

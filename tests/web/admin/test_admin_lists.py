@@ -63,7 +63,9 @@ def capture_list_queries(staff_client, model, query=""):
         response = staff_client.get(admin_url(model, "changelist") + query)
     assert response.status_code == 200
     table = f'FROM "{model._meta.db_table}"'
-    return [query["sql"] for query in queries if table in query["sql"]], response.content.decode()
+    # Errors that are not indexed yet are loaded by ID.
+    statements = [query["sql"] for query in queries if table in query["sql"] and "octet_length" not in query["sql"]]
+    return statements, response.content.decode()
 
 
 def explain(statement):

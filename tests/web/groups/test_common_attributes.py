@@ -3,14 +3,11 @@
 import json
 
 import pytest
-from django.core.exceptions import ValidationError
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
-from django.utils import timezone
 
-from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
-from deadletters.letters.queries import attributes, listing, payload_search
+from deadletters.letters import search
 from deadletters.models import RecoveryStatus
 from tests.support.factories import create_letter
 from tests.support.grouping import get_letter_group
@@ -26,6 +23,7 @@ def create_letters(count, error, payload=None, **fields):
     for _ in range(count):
         letter = create_letter(error=f"shop.{error}: x", payload=json.dumps(payload or {"country": "DE"}), **fields)
     rollup.roll_up()
+    search.update_index()
     return get_letter_group(letter)
 
 
@@ -150,14 +148,3 @@ def test_report_is_reachable_without_javascript(page, url):
 @pytest.mark.parametrize("query", ["tpye=x", "attribute=country=CH", "attribute=!payload.country=CH"])
 def test_invalid_filter_is_rejected(page, query):
     assert page.get(f"{get_url('common_attributes')}?{query}").status_code == 400
-
-
-def test_truncated_attribute_filter_cannot_select_letters_for_an_action(monkeypatch):
-    for module in (payload_search, attributes):
-        monkeypatch.setattr(module, "SCAN_LIMIT", 2)
-    create_letters(3, "Tax")
-    filters, now = LetterFilter(attribute="payload.country=DE"), timezone.now()
-
-    assert listing.get_page(filters, now=now).truncated
-    with pytest.raises(ValidationError):
-        listing.select_for_action(filters, now=now)

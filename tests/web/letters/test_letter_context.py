@@ -8,6 +8,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.groups import rollup
+from deadletters.letters import search
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -192,10 +193,10 @@ def test_letters_with_the_same_timestamp_are_adjacent_by_id(page):
 @pytest.mark.parametrize("list_query", ["cause=terminal", "payload=wanted"])
 def test_unindexed_filter_scans_only_nearby_letters(page, monkeypatch, list_query):
     monkeypatch.setattr("deadletters.letters.queries.listing.ADJACENT_SCAN_LIMIT", 2)
-    monkeypatch.setattr("deadletters.letters.queries.payload_search.SCAN_LIMIT", 2)
     matching = {"cause": "terminal", "payload": '{"a": "wanted"}'}
     near, letter, *_others = create_letter(**matching), create_letter(), create_letter(), create_letter()
     create_letter(**matching)
+    search.update_index()
 
     assert get_adjacent(page, letter, list_query) == (near.pk, None)
 

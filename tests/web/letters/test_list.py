@@ -7,6 +7,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
+from deadletters.letters import search
 from deadletters.letters.queries import counts, listing
 from deadletters.models import Disposition, RecoveryStatus
 from deadletters.templatetags.deadletters import without_module
@@ -136,6 +137,7 @@ def test_query_count_does_not_grow_with_rows(page):
 
 def test_large_columns_are_not_loaded(page):
     create_letter()
+    search.update_index()
 
     with CaptureQueriesContext(connection) as queries:
         page.get("/letters/", {"q": "no such", "subject": "order:42"})

@@ -1,28 +1,48 @@
 """Text and payload search: it covers every letter, never matches a secret, and reports what it skipped."""
 
-import string
 from datetime import timedelta
-from random import Random
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.core.management import call_command
+from django.db import connection
+from django.db.models import F
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.filters import LetterFilter
+from deadletters.groups import refingerprint
 from deadletters.letters import search
-from deadletters.letters.queries import listing, payload_search
-from deadletters.models import DeadLetter, LetterSearchEntry
+from deadletters.letters.queries import listing, text_search
+from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry
+from queues import periodic
 from queues.core.redaction import MASK
 from tests.support.factories import NOON, create_letter, create_user
-from tests.support.html import get_text, select
+from tests.support.html import get_text, select, select_one
 from tests.support.listing import get_row_ids, list_ids
 
 pytestmark = pytest.mark.django_db
 
-PAYLOAD = '{"in": {"list": [9007199254740995]}, "note": "Zoë \\"quoted\\"", "card_number": "4242 1111"}'
+PAYLOAD = '{"in": {"list": [9007199254740995]}, "note": "Zoë \\"quoted\\"", "card_number": "4242 1111", "a": "Straße"}'
 
 
 def get_limits(response):
     return {item["data-limit"] for item in select(response, "[data-limit]")}
+
+
+def select_ids(**terms):
+    querysets = listing.select_for_action(LetterFilter(**terms), now=timezone.now())
+    return sorted(pk for letters in querysets for pk in letters.values_list("pk", flat=True))
+
+
+def add_rule(settings):
+    settings.QUEUES = {**settings.QUEUES, "MASK_PATTERNS": [r"ACCT-\d{6}"]}
+
+
+def is_index_due():
+    (state,) = periodic.get_states([work for work in tasks.list_work() if work.name == "index letters"])
+    return state.is_needed
 
 
 def test_text_matches_the_error_line_and_type_ignoring_case(page):
@@ -53,14 +73,14 @@ def test_text_search_has_no_scan_limit(page, monkeypatch):
 )
 def test_query_suits_the_distribution_of_matches(page, monkeypatch, matches, newer_letters, sorts_every_match):
     for name, value in {"FEW_MATCHES": 2, "PAGE_MATCHES": 2, "RECENT_LETTERS": 6}.items():
-        monkeypatch.setattr(search, name, value)
+        monkeypatch.setattr(text_search, name, value)
     times = (NOON + timedelta(seconds=number) for number in range(matches + newer_letters))
     expected = [create_letter(error="needle", dead_lettered_at=next(times)).pk for _ in range(matches)]
     search.update_index()
     for at in times:
         create_letter(error="hay", dead_lettered_at=at)
 
-    query = search.filter_letters(DeadLetter.objects.all(), "needle").query
+    query = text_search.filter_letters(DeadLetter.objects.all(), "needle").query
 
     assert ("ANY(ARRAY(" in str(query)) is sorts_every_match
     assert list_ids(page, q="needle") == expected[::-1]
@@ -80,7 +100,7 @@ def test_letter_is_searchable_only_after_the_periodic_task_has_masked_it(page):
     response = page.get("/letters/", {"q": "needle"})
     assert (get_row_ids(response), get_limits(response)) == ([], {"index"})
 
-    tasks.roll_up_counts()
+    tasks.update_index()
 
     assert list_ids(page, q="needle") == [letter.pk]
 
@@ -96,21 +116,59 @@ def test_secret_cannot_be_guessed_by_searching(page):
 def test_error_line_is_masked_before_it_is_truncated(page):
     # The name that marks the value as secret lies beyond the stored 300 characters.
     create_letter(error="x" * 270 + ' {"value": "hunter2", "padding": 1, "name": "password"}')
+    assert "hunter2" not in page.get("/letters/").text
     search.update_index()
 
     assert "hunter2" not in page.get("/letters/").text
     assert list_ids(page, q="hunter2") == []
 
 
-def test_changed_error_replaces_the_indexed_text(page):
-    letter = create_letter(error="first")
+@pytest.mark.parametrize(
+    ("change", "old", "new"),
+    [
+        ({"error_text": "second"}, {"q": "first"}, {"q": "second"}),
+        ({"envelope": {"event_data": "second"}}, {"payload": "first"}, {"payload": "second"}),
+        ({"envelope_raw": b'"second"'}, {"payload": "first"}, {"payload": "second"}),
+        ({"metadata": {"headers": {"a": 2}}}, {"attribute": "header.a=1"}, {"attribute": "header.a=2"}),
+    ],
+)
+def test_change_to_the_original_resets_the_view(page, change, old, new):
+    letter = create_letter(error="first", payload='"first"', metadata='{"headers": {"a": 1}}')
     search.update_index()
-    DeadLetter.objects.update(error_text="second")
-    assert list_ids(page, q="first") == []
+    assert list_ids(page, **old) == [letter.pk]
+    DeadLetter.objects.update(**change)
+    assert list_ids(page, **old) == []
 
     search.update_index()
 
-    assert list_ids(page, q="second") == [letter.pk]
+    assert list_ids(page, **new) == [letter.pk]
+
+
+def test_view_of_a_letter_that_changes_while_it_is_masked_is_not_saved(page, monkeypatch):
+    letter, mask_letter = create_letter(error="first"), search.mask_letter
+
+    def change_and_mask(loaded):
+        DeadLetter.objects.filter(error_text="first").update(error_text="second")
+        return mask_letter(loaded)
+
+    monkeypatch.setattr(search, "mask_letter", change_and_mask)
+    search.update_index()
+    search.update_index()
+
+    assert (list_ids(page, q="first"), list_ids(page, q="second")) == ([], [letter.pk])
+
+
+def test_letter_that_cannot_be_masked_is_hidden_and_does_not_stop_the_others(page, monkeypatch):
+    broken, letter = create_letter(payload=PAYLOAD), create_letter(payload=PAYLOAD)
+    mask_letter = search.mask_letter
+    monkeypatch.setattr(search, "mask_letter", lambda row: 1 / 0 if row.pk == broken.pk else mask_letter(row))
+
+    search.update_index()
+
+    response = page.get("/letters/", {"payload": "quoted"})
+    assert (get_row_ids(response), get_limits(response)) == ([letter.pk], {"hidden"})
+    assert "ZeroDivisionError" in LetterSearchEntry.objects.get(pk=broken.pk).hidden_reason
+    assert not is_index_due()
 
 
 def test_deleting_a_letter_deletes_its_indexed_text():
@@ -122,16 +180,118 @@ def test_deleting_a_letter_deletes_its_indexed_text():
     assert not LetterSearchEntry.objects.exists()
 
 
-def test_reindex_applies_new_masking_rules(page, settings):
-    letter = create_letter(error="rejected tax_id=778899 for ACCT-123456")
+def test_stale_text_is_never_used_and_is_rebuilt_by_itself(page, settings):
+    # Each stored copy ends within the value, so masking the copy again would not recognise it.
+    letters = [
+        create_letter(
+            error="x" * (length - 11) + " ACCT-123456", payload='"ACCT-123456"', subjects=[("a", "ACCT-123456")]
+        )
+        for length in (120, 300, 500)
+    ]
+    refingerprint.update_groups()
     search.update_index()
-    assert list_ids(page, q="778899") == list_ids(page, q="ACCT-123456") == [letter.pk]
-    settings.QUEUES = {**settings.QUEUES, "MASK_KEYS": ["tax_id"], "MASK_PATTERNS": [r"ACCT-\d{6}"]}
+    urls = ["/letters/", "/groups/", "/groups/?q=acct-1", "/subjects/?q=ACCT-1", "/admin/deadletters/deadletter/"]
+    urls += [group.get_absolute_url() for group in FailureGroup.objects.all()]
+    page.force_login(create_user("root", is_superuser=True, is_staff=True))
+    assert "ACCT-12345" in page.get("/groups/?q=acct-1").text
+    assert not is_index_due()
+
+    add_rule(settings)
+
+    for is_stale in (True, False):
+        assert is_index_due() is is_stale
+        assert [url for url in urls if "ACCT-12345" in page.get(url).text] == []
+        assert not select(page.get("/groups/?q=acct-1"), "[data-row]")
+        assert not select(page.get("/subjects/?q=ACCT-1"), ".subject")
+        for terms in ({"q": "acct-1"}, {"payload": "acct-1"}, {"attribute": "payload=ACCT-123456"}):
+            response = page.get("/letters/", terms)
+            assert (get_row_ids(response), get_limits(response)) == ([], {"index"} if is_stale else set())
+        tasks.update_index()
+    assert len(list_ids(page, payload=MASK)) == len(letters)
+
+
+def test_group_keeps_its_title_if_its_sample_has_failed_differently(page, settings):
+    create_letter(error="KeyError: first")
+    refingerprint.update_groups()
+    DeadLetter.objects.update(error_text="OSError: second", error_fingerprint="0" * 16)
+    add_rule(settings)
+
+    search.update_index()
+
+    assert FailureGroup.objects.get().title == "KeyError"
+
+
+def test_workers_with_different_rules_do_not_undo_each_other(settings):
+    create_letter()
+    old_options = settings.QUEUES
+    search.update_index()
+    add_rule(settings)
+    assert search.update_index() == 1
+
+    settings.QUEUES = old_options
+    assert search.update_index() == 0
+    create_letter()
+    assert search.update_index() == 1
+
+    IndexVersion.objects.update(last_used_at=F("last_used_at") - search.TAKEOVER_DELAY)  # The change was rolled back.
+    assert search.update_index() == 1
+
+
+def test_new_letters_are_indexed_before_a_rebuild(page, settings):
+    create_letter(), create_letter()
+    search.update_index()
+    add_rule(settings)
+    letter = create_letter(error="needle")
+
+    assert search.update_index(seconds=0) == 1
+    assert list_ids(page, q="needle") == [letter.pk]
+
+
+def test_reindex_rebuilds_current_views(page):
+    letter = create_letter(error="needle")
+    search.update_index()
+    LetterSearchEntry.objects.update(text="", error_line="")
 
     call_command("dead_letters", "reindex", "--as", create_user("lea", "Leads").username)
 
-    assert list_ids(page, q="778899") == list_ids(page, q="ACCT-123456") == []
-    assert get_text(page.get("/letters/?q=rejected"), ".letter-error") == f"rejected tax_id={MASK} for {MASK}"
+    assert list_ids(page, q="needle") == [letter.pk]
+    assert get_text(page.get("/letters/"), ".letter-error") == "needle"
+
+
+@pytest.mark.parametrize(
+    ("url", "field"),
+    [
+        ("/letters/?type=", "message_type"),
+        ("/letters/?destination=", "destination"),
+        ("/letters/?perspective=", "perspective_name"),
+        ("/letters/?generation=", "generation"),
+        ("/groups/?type=", "message_type"),
+        ("/groups/?by=type&q=", "message_type"),
+        ("/groups/?by=build&q=", "generation"),
+    ],
+)
+def test_exact_filter_does_not_confirm_a_masked_value(page, settings, url, field):
+    create_letter(**{field: "ACCT-123456"})
+    refingerprint.update_groups()
+    assert select(page.get(f"{url}ACCT-123456"), "tbody tr")
+    add_rule(settings)
+
+    with CaptureQueriesContext(connection) as queries:
+        assert not select(page.get(f"{url}ACCT-123456"), "tbody tr")
+
+    assert not any("ACCT-123456" in query["sql"] for query in queries)
+
+
+def test_cursor_does_not_show_a_plain_hash_of_a_subject(page):
+    for number in range(26):
+        create_letter(subjects=[("api_key", str(number))])
+    refingerprint.update_groups()
+    keys = [str(listing.get_subject_key("api_key", str(number))) for number in range(26)]
+
+    for url in ("/subjects/?type=api_key&size=25", "/groups/?by=subject&size=25"):
+        link = select_one(page.get(url), "a[rel=next]")["href"]
+        assert not any(key in link or key.replace("-", "") in link for key in keys)
+        assert len(select(page.get(url.partition("?")[0] + link[link.index("?") :]), "tbody tr")) == 1
 
 
 def test_unindexed_filter_reports_its_scan_limit(page, monkeypatch):
@@ -146,37 +306,96 @@ def test_unindexed_filter_reports_its_scan_limit(page, monkeypatch):
     assert (get_row_ids(response), get_limits(response)) == ([oldest.pk], set())
 
 
-def test_payload_search_finds_exact_numbers_and_text(page):
+@pytest.mark.parametrize("is_indexed", [True, False])
+def test_payload_search_finds_what_the_page_shows_and_no_secret(page, is_indexed):
     letter = create_letter(payload=PAYLOAD)
     create_letter()
+    if is_indexed:
+        search.update_index()
 
-    for text in ("9007199254740995", "zoë", '"quoted"'):
-        assert list_ids(page, payload=text) == [letter.pk], text
-
-
-def test_payload_search_ignores_masked_values_and_the_envelope(page):
-    create_letter(payload=PAYLOAD)
-
+    for text in ("9007199254740995", "ZOË", "zoe\u0308", '"quoted"', r"\"quoted\"", '"note": "Zoë', "STRASSE"):
+        assert select_ids(payload=text) == [letter.pk], text
+        assert list_ids(page, payload=text) == [letter.pk] * is_indexed, text
     for text in ("4242 1111", "9007199254740996", "100%", "event_data"):
-        assert list_ids(page, payload=text) == [], text
+        assert select_ids(payload=text) == list_ids(page, payload=text) == [], text
 
 
-def test_payload_scan_limit_applies_after_other_filters(page, monkeypatch):
-    monkeypatch.setattr(payload_search, "SCAN_LIMIT", 1)
-    older, newer = create_letter(payload=PAYLOAD, message_type="shop.Old"), create_letter(payload=PAYLOAD)
+def test_payload_search_reads_no_original(page):
+    create_letter(payload=PAYLOAD)
+    search.update_index()
+
+    with CaptureQueriesContext(connection) as queries:
+        page.get("/letters/", {"payload": "4242", "attribute": "payload.card_number=4242"})
+
+    assert not any(f'letters"."{column}' in query["sql"] for query in queries for column in ("envelope", "metadata"))
+
+
+def test_payload_search_pages_through_every_window(page, monkeypatch):
+    monkeypatch.setattr(listing, "FIRST_WINDOW", 1)
+    monkeypatch.setattr(listing, "WINDOW_GROWTH", 2)
+    letters = [create_letter(payload=PAYLOAD if number % 3 else "{}", dead_lettered_at=NOON) for number in range(12)]
+    search.update_index()
+
+    pages = list(listing.iter_pages(LetterFilter(payload="quoted"), 100, size=3, now=NOON))
+
+    expected = sorted((letter.pk for number, letter in enumerate(letters) if number % 3), reverse=True)
+    assert [row.letter.pk for result in pages for row in result.rows] == expected
+    assert not any(result.skipped for result in pages)
+
+
+def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeypatch, capsys):
+    oldest, newest = (create_letter(payload=PAYLOAD, dead_lettered_at=NOON + timedelta(hours=n)) for n in range(2))
+    search.update_index()
+    monkeypatch.setattr(listing, "FIRST_WINDOW", 1)
+    get_keys = listing._get_newest_keys
+
+    def time_out_in_second_window(querysets, limit, offset=0):
+        if offset:
+            with connection.cursor() as cursor:
+                cursor.execute("SET LOCAL statement_timeout = 1; SELECT pg_sleep(5)")
+        return get_keys(querysets, limit, offset)
+
+    monkeypatch.setattr(listing, "_get_newest_keys", time_out_in_second_window)
 
     response = page.get("/letters/", {"payload": "quoted"})
+    assert (get_row_ids(response), get_limits(response)) == ([newest.pk], {"deadline"})
+    assert get_row_ids(page.get(select_one(response, "[data-limit] a")["href"])) == [oldest.pk]
+    export = b"".join(page.get("/letters/export.csv", {"payload": "quoted"}).streaming_content).decode()
+    call_command("dead_letters", "list", "--payload", "quoted", "--as", create_user("lea", "Leads").username)
+    messages = capsys.readouterr().err
+    assert str(listing.Skipped.DEADLINE.label) in export
+    assert str(listing.Skipped.DEADLINE.label) in messages
+    assert "--after" in messages
 
-    assert get_row_ids(response) == [newer.pk]
-    assert "scan" in get_limits(response)
-    assert list_ids(page, payload="quoted", type="shop.Old") == [older.pk]
+
+@pytest.mark.parametrize("is_indexed", [True, False])
+@pytest.mark.parametrize("terms", [{"payload": "77777"}, {"attribute": "payload.n=77777"}, {"attribute": "!payload.m"}])
+def test_action_refuses_to_skip_a_hidden_payload_silently(terms, is_indexed):
+    letter = create_letter(payload='{"n": 77777}')
+    hidden = [
+        create_letter(payload="[" * 3000 + "77777" + "]" * 3000).pk,
+        create_letter(envelope_raw=b"\xff77777", metadata='{"headers": {"a": 1}}').pk,
+    ]
+    if is_indexed:
+        search.update_index()
+        assert listing.get_page(LetterFilter(**terms), now=NOON).skipped == ["hidden"]
+
+    with pytest.raises(ValidationError, match="searchable:yes"):
+        select_ids(**terms)
+    assert select_ids(**terms, searchable="yes") == select_ids(searchable="yes") == [letter.pk]
+    assert select_ids(**terms, searchable="no") == select_ids(searchable="no") == sorted(hidden)
+    assert select_ids(attribute="header.a=1") == hidden[1:]
 
 
-def test_payload_search_reports_that_it_skips_large_payloads(page):
-    deep = create_letter(payload="[" * 100 + "77777" + "]" * 100)
-    incompressible = "".join(Random(1).choices(string.ascii_letters + string.digits, k=200_000))
-    create_letter(payload=f'{{"n": 77777, "noise": "{incompressible}"}}')
+@pytest.mark.parametrize("terms", [{"q": "needle"}, {"payload": "needle"}])
+def test_action_checks_a_few_unindexed_letters_and_refuses_many(monkeypatch, terms):
+    fields = {"error": "needle", "payload": '"needle"'}
+    indexed = create_letter(**fields)
+    search.update_index()
+    new, _other = create_letter(**fields), create_letter()
+    assert select_ids(**terms) == sorted([indexed.pk, new.pk])
 
-    response = page.get("/letters/", {"payload": "77777"})
+    monkeypatch.setattr(listing, "MAX_UNINDEXED", 1)
 
-    assert (get_row_ids(response), get_limits(response)) == ([deep.pk], {"payload-size"})
+    with pytest.raises(ValidationError, match="indexed"):
+        select_ids(**terms)

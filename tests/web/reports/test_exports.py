@@ -14,6 +14,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.core.exceptions import StaleChange
+from deadletters.letters import search
 from deadletters.models import DeadLetter, Note, OperatorAction
 from deadletters.reports import export_letters, export_queries
 from tests.support.factories import NOON, create_letter, create_user
@@ -278,6 +279,7 @@ def test_letters_that_fail_during_an_export_are_excluded(operator, monkeypatch):
 
 def test_csv_export_uses_constant_queries_without_large_columns(operator):
     def capture_queries():
+        search.update_index()
         export = export_letters.export_letters(
             filters=export_letters.LetterFilter(),
             file_format=export_letters.ExportFormat.CSV,

@@ -1,0 +1,62 @@
+"""Fill the stored views of seeded letters. Only samples are masked in Python, and SQL imitates them for the others."""
+
+import math
+
+from django.db import connection
+
+from deadletters.core.db import fetch_all
+from deadletters.letters import search
+from deadletters.letters.masked import get_view_version
+from deadletters.models import LetterSearchEntry
+
+# Ordinary payloads follow the template in letters.sql, and have no `body`. The others are a few edge cases.
+LETTERS = """
+CREATE TEMP TABLE seed_letters AS
+SELECT dead_letter_id, error_fingerprint, message_type, metadata #>> '{headers,traceparent}' AS traceparent,
+       data ->> 'order_id' AS order_id, data ->> 'customer' AS customer, data #>> '{lines,0,sku}' AS sku,
+       CASE WHEN data ->> 'scenario' = 'success' THEN '' ELSE md5(concat(data, envelope_raw)) END AS body
+  FROM wh_dead_letters, LATERAL (SELECT envelope -> 'event_data' AS data OFFSET 0) d;
+ANALYZE seed_letters
+"""
+SAMPLES = """
+(SELECT DISTINCT ON (error_fingerprint, message_type) dead_letter_id FROM seed_letters)
+UNION (SELECT DISTINCT ON (body) dead_letter_id FROM seed_letters)
+"""
+FILL = r"""
+WITH samples AS MATERIALIZED (
+    SELECT * FROM seed_letters JOIN deadletters_search_entries USING (dead_letter_id) WHERE rules_version = %(version)s
+), errors AS MATERIALIZED (
+    SELECT DISTINCT ON (error_fingerprint, message_type) * FROM samples
+), bodies AS MATERIALIZED (
+    SELECT DISTINCT ON (body) *,
+           ARRAY(SELECT a FROM unnest(attributes) a
+                  WHERE a !~ '^header\.(traceparent=|authorization)'
+                    AND (body <> '' OR a !~ '^payload\.(order_id|customer|email|lines\[\]\.sku)=')) AS shared
+      FROM samples
+)
+UPDATE deadletters_search_entries e
+   SET rules_version = %(version)s, hidden_reason = b.hidden_reason, is_incomplete = b.is_incomplete,
+       error_line = regexp_replace(r.error_line, '\m\d{6}\M', coalesce(l.order_id, '100000')),
+       text = regexp_replace(r.text, '\m\d{6}\M', coalesce(l.order_id, '100000')),
+       payload = CASE WHEN l.body <> '' THEN b.payload ELSE
+           replace(replace(replace(b.payload, b.order_id, l.order_id), b.customer, l.customer), b.sku, l.sku) END,
+       attributes = b.shared || ('header.traceparent=' || l.traceparent) || CASE WHEN l.body = '' THEN ARRAY[
+           'payload.order_id=' || l.order_id, 'payload.customer=' || l.customer, 'payload.lines[].sku=' || l.sku,
+           'payload.email=' || l.customer || '@mail.example'] END
+  FROM seed_letters l JOIN errors r USING (error_fingerprint, message_type) JOIN bodies b ON b.body = l.body
+ WHERE e.dead_letter_id = l.dead_letter_id AND e.rules_version <> %(version)s
+"""
+
+
+def fill_views() -> None:
+    """Index the letters of `seed_letters`, with their groups and subjects. Call it before adding other letters."""
+    with connection.cursor() as cursor:
+        cursor.execute(LETTERS)
+        sample_ids = [letter_id for (letter_id,) in fetch_all(SAMPLES, [])]
+        entries = list(search.build_entries(sample_ids, math.inf))
+        LetterSearchEntry.objects.filter(pk__in=sample_ids).delete()
+        LetterSearchEntry.objects.bulk_create(entries, batch_size=1_000)
+        cursor.execute("ANALYZE deadletters_search_entries")
+        cursor.execute(FILL, {"version": get_view_version()})
+        cursor.execute("DROP TABLE seed_letters")
+    search.update_index(seconds=7_200)
