@@ -44,7 +44,7 @@ from deadletters.models.reasons import StopReason
 from deadletters.recovery import store
 from deadletters.reports.export_letters import serialize_note
 from queues.core.json_text import dump_json
-from queues.core.sources import OUTBOX
+from queues.core.sources import BROKER, INBOX
 from queues.models import DeliveryLogEntry, OutboxMessage
 
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_line", "sample_message", "ticket", "runbook")
@@ -184,8 +184,9 @@ class Copies:
 
     def erase_delivery_log(self, entries: QuerySet[DeliveryLogEntry]) -> int:
         """Erase the errors of attempts whose message has no letter, because it succeeded or was purged earlier."""
-        letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"), source_table=OuterRef("source"))
-        entries = entries.exclude(Exists(letters)).alias(types=get_subject_types(self.mentions.id))
+        letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"))
+        versions = DeadLetterPayload.objects.filter(message_id=OuterRef("message_id"))
+        entries = entries.filter(~Exists(letters), ~Exists(versions)).alias(types=get_subject_types(self.mentions.id))
         if not self.sources.is_all:
             entries = entries.filter(source__in=self.sources.as_list())
         count = entries.filter(types__contains=[self.mentions.type]).update(failure_message=None, failure_detail=None)
@@ -236,7 +237,7 @@ def list_messages(letter_ids: Sequence[UUID]) -> list[tuple[UUID, UUID, str]]:
     return [
         *letters.values_list("pk", "source_id", "source_table"),
         *versions.values_list("dead_letter", "message_id", "dead_letter__source_table"),
-        *letters.filter(origin__isnull=False).values_list("pk", "source_id", Value(OUTBOX)),
+        *letters.filter(source_table=BROKER).values_list("pk", "source_id", Value(INBOX)),
     ]
 
 

@@ -5,7 +5,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from django.db.models import Case, Count, Exists, OuterRef, Q, QuerySet, Value, When
+from django.contrib.postgres.aggregates import ArrayAgg
+from django.db.models import Case, Count, Exists, Func, OuterRef, Q, QuerySet, Value, When
 from django.db.models.functions import Left
 from django.utils.translation import gettext_lazy as _
 
@@ -133,11 +134,12 @@ def list_kept_letters(
         blocks |= Q(pk__in=Stream.objects.filter(held_by__isnull=False).values("held_by"))
         rules.append(When(blocks, then=Value("blocks_stream")))
 
+    first_ids = Func(ArrayAgg("pk"), template=f"(%(expressions)s)[1:{MAX_LISTED_LETTERS}]")
     counts, ids = defaultdict[str, int](int), defaultdict[str, list[str]](list)
     for letters in (queryset.annotate(code=Case(*rules, default=Value("purgeable"))) for queryset in querysets):
-        for code, count in letters.order_by().values_list("code").annotate(Count("pk")):
+        for code, count, letter_ids in letters.order_by().values_list("code").annotate(Count("pk"), ids=first_ids):
             counts[code] += count
-            ids[code] += map(str, letters.filter(code=code).values_list("pk", flat=True)[:MAX_LISTED_LETTERS])
+            ids[code] += map(str, letter_ids)
     tables = (*LETTER_TABLES, *KEPT_ROWS["subjects"][1])
     return [
         Kept(code=code, reason=str(reason), count=counts[code], tables=tables, letters=ids[code][:MAX_LISTED_LETTERS])

@@ -32,6 +32,8 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryRun,
     SavedView,
+    SubjectCount,
+    SubjectDelta,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import TYPE_PREFIX
@@ -194,6 +196,8 @@ class Steps:
         if table in LETTER_TABLES:
             links = self.links.filter(dead_letter=OuterRef(key))
             rows = rows.exclude(Exists(links)).exclude(dead_letter_id__in=self.erasure.kept_letter_ids)
+        elif rows.model in (SubjectCount, SubjectDelta):
+            rows = rows.exclude(Exists(self.links.filter(subject_key=OuterRef("subject_key"))))
         text = join_columns(rows.model)
         candidates = rows.filter(self.mentions.as_filter(text)).values_list(text, key).iterator(chunk_size=20)
         if keys := {row_key for row_text, row_key in candidates if self.mentions.are_in(row_text)}:

@@ -128,7 +128,8 @@ def erase(request: HttpRequest) -> HttpResponse:
         "subject_url": _build_url("subject_detail", **subject),
         "erase_url": _build_url("subject_erase", **subject),
     }
-    template, conflict = "deadletters/subjects/erase.html", ""
+    template = f"deadletters/subjects/{'_erasure.html' if wants_fragment(request) else 'erase.html'}"
+    conflict = ""
     if form.is_valid():
         try:
             report = erasure.erase_subject(user=request.user, **subject, **form.cleaned_data)

@@ -5,8 +5,8 @@ from playwright.sync_api import expect
 
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
-from tests.support.browser import sign_in
-from tests.support.factories import create_letter
+from tests.support.browser import find_accessibility_problems, find_overflow, sign_in
+from tests.support.factories import create_letter, create_user
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]
 
@@ -53,3 +53,22 @@ def test_open_letters_are_held_after_confirmation(open_page):
 
     expect(page.locator(".messages .success")).to_be_visible()
     assert set(DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD)) == letters
+
+
+def test_erasure_continues_by_itself_until_it_has_finished(open_page, monkeypatch):
+    monkeypatch.setattr("deadletters.erasure.services.REQUEST_SECONDS", 0.5)
+    create_user("lea", "Leads")
+    create_letter(subjects=[("order", "42")])
+    recovering = create_letter(subjects=[("order", "42")], status=RecoveryStatus.RECOVERING)
+    rollup.roll_up()
+    page = open_page(viewport={"width": 390, "height": 800})
+    sign_in(page, "lea", "/subject/?type=order&id=42")
+
+    page.get_by_role("link", name="Erase").click()
+    page.get_by_label("Reason").fill("request")
+    assert find_accessibility_problems(page) == find_overflow(page) == []
+    page.get_by_role("button", name="Erase subject").click()
+
+    page.locator("#erased").wait_for()
+    assert find_accessibility_problems(page) == find_overflow(page) == []
+    assert list(DeadLetter.objects.all()) == [recovering]

@@ -63,6 +63,7 @@ from tests.support.connectors import create_worker
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_concurrently, run_in_lock_order
+from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -169,7 +170,7 @@ def spread_subject(lead, settings, subject_id):
 
 
 @pytest.mark.usefixtures("handlers")
-@pytest.mark.parametrize("subject_id", [EMAIL, "42"])
+@pytest.mark.parametrize("subject_id", slow_after(1, [EMAIL, "42"]))
 def test_erased_subject_is_in_no_table(lead, settings, subject_id):
     api, other = spread_subject(lead, settings, subject_id)
     forms = [EMAIL] if subject_id == EMAIL else ["customer 42", "customer:42", "customer-42", '"customer": "42"']
@@ -203,6 +204,8 @@ def test_report_names_exactly_the_tables_that_keep_the_id(lead, settings):
     held = create_letter(subjects=CUSTOMER, payload=payload)
     hold(dead_letter_id=held.pk, reason=f"Claim of {EMAIL}")
     note = services.add_note(user=lead, dead_letter_id=held.pk, text=EMAIL)
+    attempt = log_attempt(failure_message=EMAIL)
+    held.payloads.create(version=1, envelope={}, message_id=attempt.message_id)
     create_letter(subjects=CUSTOMER, status=RecoveryStatus.RECOVERING)
     blocking = create_letter(subjects=CUSTOMER, stream_id=uuid4())
     Stream.objects.create(queue="wh_inbox", stream_id=blocking.stream_id, due_at=timezone.now(), held_by=blocking.pk)
@@ -228,6 +231,7 @@ def test_report_names_exactly_the_tables_that_keep_the_id(lead, settings):
     assert reported - tables <= {*steps.LETTER_TABLES, "deadletters_subject_deltas"}
     assert [kept.letters for kept in report.kept if kept.code == "other_letters"] == [[str(mentioning.pk)]]
     assert Note.objects.get(pk=note.pk).text == EMAIL
+    assert DeliveryLogEntry.objects.get(pk=attempt.pk).failure_message == EMAIL
     assert InboxMessage.objects.count() == 1
     assert EMAIL not in json.dumps(report.as_json(), ensure_ascii=False)
 
@@ -246,7 +250,7 @@ def test_every_table_with_text_is_searched(sql):
     assert {row["relname"] for row in tables} <= {model._meta.db_table for model in steps.list_searched_models()}
 
 
-@pytest.mark.parametrize("subject_id", ["42", "%", "_", ".*", "(a\\", EMAIL])
+@pytest.mark.parametrize("subject_id", slow_after(1, ["42", "%_.*(\\", EMAIL]))
 def test_other_subjects_and_unrelated_text_are_untouched(lead, subject_id):
     create_letter(subjects=[("customer", subject_id)])
     other = create_letter(subjects=[("order", subject_id)], error=f"KeyError: {subject_id}")
@@ -479,6 +483,7 @@ def test_archive_is_refused_without_the_key_of_an_erasure(lead, archive, setting
     assert restore(name) == (0, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_erasure_waits_for_an_archive_that_is_being_written_or_restored(lead, archive):
     create_letter(subjects=CUSTOMER, status=RecoveryStatus.RECOVERED)
@@ -491,6 +496,7 @@ def test_erasure_waits_for_an_archive_that_is_being_written_or_restored(lead, ar
     assert (counts, report.letters) == ((1, 0), 1)
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_erasures_purge_each_letter_once(lead, monkeypatch):
     monkeypatch.setattr(steps, "PURGE_BATCH_SIZE", 2)
