@@ -182,7 +182,7 @@ class Copies:
             state.save(update_fields=["warnings"])
         return self.erase_text(states, "last_error")
 
-    def erase_delivery_log(self, entries: QuerySet[DeliveryLogEntry]) -> int:
+    def erase_delivery_log(self, entries: QuerySet[Any]) -> int:
         """Erase the errors of attempts whose message has no letter, because it succeeded or was purged earlier."""
         letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"))
         versions = DeadLetterPayload.objects.filter(message_id=OuterRef("message_id"))
@@ -251,7 +251,8 @@ def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGro
     is_quoted = Q(pk__in=[])
     for quote in quotes:
         is_quoted |= Q(text__contains=quote)
-    return rows.alias(text=Cast(field, TextField())).filter(is_quoted)
+    rows = rows.alias(text=Cast(field, TextField()))
+    return rows.filter(is_quoted)
 
 
 def _erase_alerts(alerts: QuerySet[OutboxMessage]) -> int:

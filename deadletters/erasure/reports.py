@@ -169,7 +169,8 @@ def list_unreachable(*, is_distinctive: bool) -> Iterator[Kept]:
     """List what no erasure can reach or count."""
     if not is_distinctive:
         yield Kept(code="short_id", reason=str(SHORT_ID))
-    entries = OperatorAction.objects.alias(prefix=Left("action", NAME_PREFIX)).filter(prefix="retention")
+    entries: QuerySet[Any] = OperatorAction.objects.alias(prefix=Left("action", NAME_PREFIX))
+    entries = entries.filter(prefix="retention")
     yield Kept(code="archives", reason=str(ARCHIVES), count=entries.filter(after__has_key="archive").count() or None)
     for code, reason in ELSEWHERE.items():
         yield Kept(code=code, reason=str(reason))

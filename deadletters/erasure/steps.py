@@ -79,7 +79,8 @@ def select_letters(subject_type: str, subject_id: str) -> QuerySet[DeadLetter]:
 
 def filter_former_letters(letters: QuerySet[DeadLetter], subject_type: str, subject_id: str) -> QuerySet[DeadLetter]:
     """Keep the letters that had the subject only in an earlier failure. No index finds them."""
-    occurrences = Occurrence.objects.filter(dead_letter=OuterRef("pk")).alias(types=get_subject_types(subject_id))
+    occurrences: QuerySet[Any] = Occurrence.objects.filter(dead_letter=OuterRef("pk"))
+    occurrences = occurrences.alias(types=get_subject_types(subject_id))
     links = _select_links(subject_type, subject_id).filter(dead_letter=OuterRef("pk"))
     had_subject = Exists(occurrences.filter(types__contains=[subject_type]))
     return letters.filter(had_subject, ~Exists(links), occurrence_count__gt=1)
@@ -141,7 +142,7 @@ class Steps:
         """A letter holds one message through all its failures, so an earlier failure's subject is still in it."""
         ids = set(filter_former_letters(letters, self.mentions.type, self.mentions.id).values_list("pk", flat=True))
         purged = self.purge(DeadLetter.objects.filter(pk__in=ids))
-        self.erasure.kept_letter_ids += ids - purged
+        self.erasure.kept_letter_ids += sorted(ids - purged)
         self.add_erased("letters", len(purged))
         return 0
 
@@ -152,7 +153,8 @@ class Steps:
     def purge(self, letters: QuerySet[DeadLetter]) -> set[UUID]:
         """Purge letters, with the copies that can only be traced while the letters exist. Return the purged ids."""
         purged: set[UUID] = set()
-        all_ids = list(letters.filter(self.sources.as_filter()).locked().values_list("pk", flat=True))
+        locked = letters.filter(self.sources.as_filter()).order_by("pk").select_for_update()
+        all_ids = list(locked.values_list("pk", flat=True))
         for start in range(0, len(all_ids), PURGE_BATCH_SIZE):
             ids = all_ids[start : start + PURGE_BATCH_SIZE]
             messages = list_messages(ids)
@@ -175,8 +177,8 @@ class Steps:
             self.add_erased("api_responses", self.copies.erase_responses_about(groups, deleted_notes))
             if groups:
                 alerts = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX))  # The indexed expression.
-                alerts = filter_by_group(alerts.filter(prefix=ALERT_MESSAGE_TYPE), "envelope", groups)
-                self.add_erased("failed_alerts", len(self.purge(alerts)))
+                quoting = filter_by_group(alerts.filter(prefix=ALERT_MESSAGE_TYPE), "envelope", groups)
+                self.add_erased("failed_alerts", len(self.purge(quoting)))
         return purged
 
     def erase_subject(self, _erasure: QuerySet[Erasure]) -> int:

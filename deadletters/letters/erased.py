@@ -16,12 +16,12 @@ from deadletters.core.db import fetch_all
 from deadletters.models import Erasure
 
 
-def get_keys() -> Sequence[str]:
+def get_keys() -> Sequence[str | bytes]:
     """Return the keys that an erasure may have used. New erasures use the first."""
     return [*conf().erasure_keys, settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS]
 
 
-def get_key_id(key: str) -> str:
+def get_key_id(key: str | bytes) -> str:
     return salted_hmac("deadletters.erasure.key", "", secret=key, algorithm="sha256").hexdigest()[:16]
 
 

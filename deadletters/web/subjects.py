@@ -120,7 +120,7 @@ def add_note(request: HttpRequest) -> HttpResponse:
 def erase(request: HttpRequest) -> HttpResponse:
     """Preview the erasure of a subject, or start or continue it. Returns 409 if the preview is outdated."""
     subject_type, subject_id = _get_subject_or_404(request)
-    subject = {"subject_type": subject_type, "subject_id": subject_id}
+    subject: dict[str, Any] = {"subject_type": subject_type, "subject_id": subject_id}
     form = EraseForm(request.POST if request.method == "POST" else None)
     context = {
         **subject,
