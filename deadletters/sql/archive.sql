@@ -30,7 +30,7 @@ $$;
 -- of its last occurrence, and the types and ids of the subjects of all its failures. Locks: none.
 CREATE FUNCTION deadletters_describe_archived(
     p_line jsonb, OUT source text, OUT archived_at timestamptz, OUT occurrence_id bigint, OUT types text[], OUT ids text[]
-) LANGUAGE sql STABLE AS $$
+) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT p_line -> 'wh_dead_letters' -> 0 ->> 'source_table', (p_line ->> 'archived_at')::timestamptz,
            (SELECT coalesce(max(o::bigint), 0) FROM jsonb_path_query(p_line, '$.deadletters_occurrences[*].id') o),
            array_agg(s.type), array_agg(s.id)
