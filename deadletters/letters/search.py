@@ -116,7 +116,7 @@ def clear_index() -> None:
 def build_entries(letter_ids: Sequence[UUID], deadline: float) -> Iterator[LetterSearchEntry]:
     """Yield unsaved entries for the letters that still exist: at least one, and more until the monotonic deadline."""
     columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
-    size = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
+    size: Any = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
     batches: list[list[UUID]] = []
     batch_bytes = 0
     sizes = dict(DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", size))

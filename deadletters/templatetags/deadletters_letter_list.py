@@ -1,6 +1,7 @@
 """Template tags for the letter list and its rows."""
 
 from collections.abc import Sequence
+from typing import Any, cast
 
 from django import template
 from django.template.base import FilterExpression, Parser, Token
@@ -21,11 +22,11 @@ class _OncePerNode(template.Node):
         self.keys, self.nodelist = keys, nodelist
 
     def render(self, context: template.Context) -> str:
-        fragments: dict[object, str] = context.get("fragments", {})
+        fragments: Any = context.get("fragments", {})
         key = (self, *(expression.resolve(context) for expression in self.keys))
         if key not in fragments:
             fragments[key] = self.nodelist.render(context)
-        return fragments[key]
+        return cast(str, fragments[key])
 
 
 @register.tag

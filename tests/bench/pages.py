@@ -155,9 +155,9 @@ def seed(count: int) -> DeadLetter:
             action="triage",
             dead_letter_id=letters[number % len(letters)].pk,
             at=now - timedelta(minutes=number),
-            before={"owner": None},
-            after={"owner": f"operator-{number % 7}"},
-            reason="Reported to the bank.",
+            fixed_before={"owner": None},
+            fixed_after={"owner": f"operator-{number % 7}"},
+            fixed_reason="Reported to the bank.",
         )
         for number in range(5_000)
     )

@@ -309,7 +309,8 @@ def _search(rows: Iterable[FacetCount], term: str) -> tuple[list[FacetCount], bo
     """
     if not term:
         return list(rows), False
-    deadline, term, matches = time.monotonic() + SEARCH_SECONDS, fold(term), []
+    deadline, term = time.monotonic() + SEARCH_SECONDS, fold(term)
+    matches: list[FacetCount] = []
     for row in rows:
         if time.monotonic() > deadline:
             return matches, True

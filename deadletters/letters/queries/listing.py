@@ -102,6 +102,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         now: The reference time for relative dates such as "24h".
     """
     candidates = _apply_indexed_filters(filters, now)
+    querysets: Sequence[QuerySet[DeadLetter]]
     stopped_at = None
     if filters.reads_payloads:
         querysets = [_apply_scan_filters(letters, filters) for letters in candidates]

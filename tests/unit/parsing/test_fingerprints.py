@@ -290,3 +290,21 @@ def test_location_is_innermost_application_frame() -> None:
 def test_fingerprint_does_not_depend_on_a_masked_value(error):
     """Otherwise, anyone who sees the fingerprint could test guesses at the value."""
     assert get_hash(error.format("alphabravo")) == get_hash(error.format("charliedelta"))
+
+
+@pytest.mark.parametrize(
+    ("error", "custom_key"),
+    [
+        ("Password: {}", None),
+        ("rejected value: {}\nname: password", None),
+        ('Traceback (most recent call last):\n  File "shop/a.py", line 1, in f\nDeclined [password={}]: no', None),
+        ("KeyError: 1", "password={}"),
+    ],
+)
+def test_fingerprint_does_not_depend_on_a_masked_value(error, custom_key):
+    values = {
+        compute_fingerprint(error.format(s), cause="", reason=1, custom_key=custom_key and custom_key.format(s)).value
+        for s in ("xqZzyvKw", "bRfkpmTj")
+    }
+
+    assert len(values) == 1
