@@ -301,7 +301,7 @@ def test_fingerprint_does_not_depend_on_a_masked_value(error):
         ("KeyError: 1", "password={}"),
     ],
 )
-def test_fingerprint_does_not_depend_on_a_masked_value(error, custom_key):
+def test_secret_outside_the_message_does_not_change_the_fingerprint(error, custom_key):
     values = {
         compute_fingerprint(error.format(s), cause="", reason=1, custom_key=custom_key and custom_key.format(s)).value
         for s in ("xqZzyvKw", "bRfkpmTj")
