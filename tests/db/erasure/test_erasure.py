@@ -274,6 +274,15 @@ def test_other_subjects_and_unrelated_text_are_untouched(lead, subject_id):
     assert subject_id == EMAIL or get_kept(report) == {}
 
 
+def test_group_of_another_letter_loses_the_id_but_the_letter_is_kept(lead):
+    create_letter(error=f"KeyError: {EMAIL}")
+    tasks.roll_up_counts()
+    search.update_index()
+
+    assert get_kept(erase(lead)) == {"other_letters": 1}
+    assert {table for table, _column in find_in_database(EMAIL)} <= set(steps.LETTER_TABLES)
+
+
 def test_runs_neither_widen_nor_send_without_their_patch(lead):
     create_letter(subjects=CUSTOMER)
     other = create_letter()
