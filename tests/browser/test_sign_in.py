@@ -78,3 +78,22 @@ def test_user_sets_up_an_authenticator_and_signs_in_with_a_recovery_code(open_pa
     page.get_by_role("button", name="Sign in").click()
     page.wait_for_url("/groups/")
     assert problems == []
+
+
+@pytest.mark.usefixtures("operator")
+def test_polling_does_not_keep_an_idle_session_open(open_page, settings):
+    settings.IDLE_MINUTES = 10
+    page = open_page()
+    sign_in(page, "olga", "/groups/")
+
+    with page.expect_request(lambda request: "hx-request" in request.headers and "q=x" in request.url) as search:
+        page.get_by_role("searchbox").fill("x")
+        page.keyboard.press("Enter")
+    assert "x-user-activity" in search.value.headers
+
+    page.wait_for_url("**/*q=x*")
+    with page.expect_request(lambda request: "hx-request" in request.headers) as poll:
+        settings.IDLE_MINUTES = -1  # The time is up.
+        page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+    assert "x-user-activity" not in poll.value.headers
+    expect(page.get_by_label("Username")).to_be_visible()
