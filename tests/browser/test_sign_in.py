@@ -91,9 +91,9 @@ def test_polling_does_not_keep_an_idle_session_open(open_page, settings):
         page.keyboard.press("Enter")
     assert "x-user-activity" in search.value.headers
 
-    page.wait_for_url("**/*q=x*")
-    with page.expect_request(lambda request: "hx-request" in request.headers) as poll:
-        settings.IDLE_MINUTES = -1  # The time is up.
+    with page.expect_request("**/health-notice") as poll:
         page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
     assert "x-user-activity" not in poll.value.headers
+
+    settings.IDLE_MINUTES = -1  # The time is up, which the next poll finds out.
     expect(page.get_by_label("Username")).to_be_visible()

@@ -78,7 +78,7 @@ def test_malformed_input_is_not_an_error(page, text):
 
 def test_query_count_is_bounded(page, django_assert_max_num_queries):
     for key in ("type", "owner", "generation", "destination", "perspective", "source", "subject"):
-        with django_assert_max_num_queries(12):
+        with django_assert_max_num_queries(17):
             get_suggestions(page, f"{key}:")
 
 

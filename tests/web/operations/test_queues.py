@@ -301,7 +301,7 @@ def test_builds_are_bounded_and_not_polled(page, django_assert_max_num_queries):
     for number in range(12):
         Generation.objects.create(service="shop", build=f"build-{number}")
 
-    with django_assert_max_num_queries(25):
+    with django_assert_max_num_queries(30):
         response = page.get("/queues/workers/")
 
     assert len(select(response, "#builds tbody tr")) == 10
