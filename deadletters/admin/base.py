@@ -107,7 +107,7 @@ class ReadOnlyAdmin(queues_admin.ReadOnlyAdmin):
     def _log_history(self, request: HttpRequest, obj: Model, flag: int, message: Any) -> LogEntry:
         """Name the row by its key. Django would copy its name, which can mention a subject."""
         return LogEntry.objects.create(
-            user_id=request.user.pk,
+            user_id=str(request.user.pk),
             content_type=ContentType.objects.get_for_model(obj, for_concrete_model=False),
             object_id=str(obj.pk),
             object_repr=f"{self.opts.verbose_name} {obj.pk}",

@@ -152,7 +152,7 @@ def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:
     ]
 
 
-def parse_values(text: str | None) -> Any:
+def _parse_values(text: str | None) -> Any:
     """Parse the JSON text of `before` or `after`. Return None if it is too long or too deeply nested."""
     if text is None or len(text) > MAX_JSON_LENGTH or measure_depth(text) > MAX_DEPTH:
         return None
@@ -167,8 +167,8 @@ def _filter_visible(actions: QuerySet[OperatorAction], user: Any) -> QuerySet[Op
     return actions.filter(*(~Q(action__startswith=prefix) for prefix in _get_hidden_prefixes(user)))
 
 
-def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[OperatorAction]:
-    actions = _filter_by_indexes(filters, user, now)
+def _filter_actions(filters: AuditFilter, user: Any, now: datetime) -> QuerySet[Any]:
+    actions: QuerySet[Any] = _filter_by_indexes(filters, user, now)
     if condition := _get_unindexed_condition(filters):
         recent_ids = actions.order_by(*_NEWEST_FIRST).values("id")[:SCAN_LIMIT]
         actions = OperatorAction.objects.filter(condition, id__in=recent_ids)
@@ -228,7 +228,7 @@ def _load_entries(
     entries = []
     for before_text, after_text, reason, erased_at, *values in rows[:limit]:
         action = OperatorAction(**dict(zip(_LOADED_COLUMNS, values, strict=True)))
-        action.before, action.after = parse_values(before_text), parse_values(after_text)
+        action.before, action.after = _parse_values(before_text), _parse_values(after_text)
         action.reason, action.erased_at = reason, erased_at
         if action.actor_id != str(user.pk) and not user.has_perm(AUDIT_ACCOUNTS):
             action.ip_address, action.token_id, action.token_name = None, "", ""

@@ -79,15 +79,14 @@ class OperatorActionManager(models.Manager["OperatorAction"]):
     """Combines the fixed and the erasable part of each entry."""
 
     def get_queryset(self) -> models.QuerySet["OperatorAction"]:
-        values = {
-            name: Coalesce(
-                Func(f"fixed_{name}", f"text__{name}", template="(%(expressions)s)", arg_joiner=" || "),
-                f"fixed_{name}",
-            )
-            for name in ("before", "after")
+        columns: dict[str, Any] = {
+            "reason": Coalesce("text__reason", "fixed_reason"),
+            "erased_at": F("text__erased_at"),
         }
-        reason = Coalesce("text__reason", "fixed_reason")
-        return super().get_queryset().annotate(**values, reason=reason, erased_at=F("text__erased_at"))
+        for name in ("before", "after"):
+            merged = Func(f"fixed_{name}", f"text__{name}", template="(%(expressions)s)", arg_joiner=" || ")
+            columns[name] = Coalesce(merged, f"fixed_{name}")
+        return super().get_queryset().annotate(**columns)
 
 
 class OperatorAction(models.Model):

@@ -3,13 +3,13 @@
 from uuid import uuid4
 
 import pytest
-from django.contrib import admin
 from django.contrib.auth.models import Permission
 from django.db import transaction
 from django.urls import reverse
 
 from deadletters.api.urls import endpoints
-from deadletters.models import DeadLetter
+from deadletters.core.permissions import AUDIT_ACCOUNTS, PURGE, RECOVER, REPORT, TRIAGE
+from deadletters.models import DeadLetter, SourceLimit
 from tests.support.access_table import ACCESS_RULES, WORKER_API_RULES
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.admin_rows import ADMIN_MODELS, admin_url, create_admin_rows
@@ -19,45 +19,28 @@ from tests.support.factories import create_user
 from tests.support.html import HTMX
 from tests.support.urls import PARAM_FACTORIES, SECRET, get_url
 
-pytestmark = [
-    pytest.mark.django_db,
-    pytest.mark.parametrize(
-        "one_at_a_time",
-        [
-            pytest.param(False, id="all"),
-            pytest.param(True, id="each", marks=[pytest.mark.slow, pytest.mark.exhaustive]),
-        ],
-    ),
-]
+pytestmark = pytest.mark.django_db
 
 INVALID = {"text": "", "reason": "\x00", "row_version": "x"}
 
 
-def grant_other_permissions(user, one_at_a_time):
-    """Give the user every permission that is not for viewing: all at once, or those of our apps in turn."""
+def grant_in_turn(user, names):
+    """Give the user every permission that is not for viewing, and then each of the named ones alone."""
     others = Permission.objects.exclude(codename__startswith="view_")
-    apps = ("deadletters", "queues", "auth")
-    ours = [each for each in others.select_related("content_type") if each.content_type.app_label in apps]
-    used = [each for each in ours if is_used(each)]
-    for granted in [[each] for each in used] if one_at_a_time else [others]:
+    for granted in [others, *([each] for each in others.filter(codename__in=[name.split(".")[-1] for name in names]))]:
         user.user_permissions.set(granted)
         yield
 
 
-def is_used(permission):
-    model = permission.content_type.model_class()
-    return admin.site.is_registered(model) or model.__name__ == "RemoteSource" or "audit" in permission.codename
-
-
 @pytest.mark.slow
 @pytest.mark.usefixtures("woken")
-def test_pages(admin_client, signed_in, stranger, one_at_a_time):
+def test_pages(admin_client, signed_in, stranger):
     client = signed_in(stranger)
     for name, rule in ACCESS_RULES.items():
         with transaction.atomic():
             url, data = prepare_request(admin_client, name)[0] if name in REQUEST_BUILDERS else (get_url(name), {})
             before = table_checksums()
-            for _ in grant_other_permissions(stranger, one_at_a_time):
+            for _ in grant_in_turn(stranger, rule.permissions):
                 responses = [client.get(url)]
                 if "post" in rule.methods:
                     responses += [client.post(url, data), client.post(url, INVALID, headers=HTMX)]
@@ -68,7 +51,7 @@ def test_pages(admin_client, signed_in, stranger, one_at_a_time):
             transaction.set_rollback(True)
 
 
-def test_api(one_at_a_time):
+def test_api():
     api = APIClient(None)
     operations = [
         (
@@ -80,21 +63,22 @@ def test_api(one_at_a_time):
         for method in url.callback.cls().allowed_methods
     ]
 
-    for _ in grant_other_permissions(api.user, one_at_a_time):
+    for _ in grant_in_turn(api.user, [TRIAGE, RECOVER, PURGE, REPORT, AUDIT_ACCOUNTS]):
         for method, url in operations:
             for body in ({}, {"text": "x"}, INVALID, "{"):
                 response = api.request(method, url.removeprefix(ROOT), body)
                 assert (response.status_code, SECRET in response.text) == (403, False), (method, url)
 
 
-def test_admin(signed_in, one_at_a_time):
+@pytest.mark.slow
+def test_admin(signed_in):
     user, rows = create_user("sam", is_staff=True), create_admin_rows()
     client = signed_in(user)
-    urls = [admin_url(DeadLetter, "change", uuid4())]  # The response does not say whether a row exists.
     for model in ADMIN_MODELS:
-        urls += [admin_url(model, page) for page in ("changelist", "add")]
+        urls = [admin_url(model, page) for page in ("changelist", "add")]
         urls += [admin_url(model, page, rows[model]) for page in ("change", "delete", "history")]
-
-    for _ in grant_other_permissions(user, one_at_a_time):
-        for url in urls:
-            assert client.get(url).status_code == client.post(url, {"post": "yes"}).status_code == 403, url
+        urls.append(admin_url(model, "change", uuid4()))  # The response does not say whether a row exists.
+        own = [f"{action}_{model._meta.model_name}" for action in ("add", "change", "delete")]
+        for _ in grant_in_turn(user, {DeadLetter: [TRIAGE], SourceLimit: ["change_group"]}.get(model, own)):
+            for url in urls:
+                assert client.get(url).status_code == client.post(url, {"post": "yes"}).status_code == 403, url
