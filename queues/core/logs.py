@@ -16,7 +16,7 @@ def get_logger(name: str) -> Any:
     An exception is passed on as text, under the key "exception". A renderer that received the exception itself could
     print its local variables.
     """
-    processors = [structlog.processors.format_exc_info, mask_event, _disable_exc_info]
+    processors: list[Any] = [structlog.processors.format_exc_info, mask_event, _disable_exc_info]
     return structlog.wrap_logger(structlog.get_logger(name), processors, structlog.stdlib.BoundLogger)
 
 
