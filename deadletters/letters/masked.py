@@ -19,7 +19,7 @@ from deadletters.models import DeadLetter
 from deadletters.parsing.decoders import decode_body, describe_decoders
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.masking import WALKER_VERSION, MaskedJSON, mask_json
-from queues.core.redaction import get_rules_version, mask_and_truncate
+from queues.core.redaction import Budget, get_rules_version, mask_and_truncate
 
 VERSION = 1
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
@@ -28,6 +28,8 @@ MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 """How much of a payload is read. The rest is hidden."""
 MAX_JSON_LENGTH = 1024 * 1024
 """How many characters of the metadata and of the failure detail are read."""
+MAX_JSON_STEPS = 1_000_000
+"""The `Budget` of each of those two."""
 MAX_FIELD_LENGTH = 256 * 1024
 
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
@@ -117,7 +119,9 @@ def select_payload(column: Expression | F, length: int = MAX_PAYLOAD_BYTES + 1) 
 
 def mask_column(text: str | None) -> MaskedJSON:
     """Mask the result of `select_json`."""
-    return MaskedJSON(None) if text is None else mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH)
+    if text is None:
+        return MaskedJSON(None)
+    return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS)
 
 
 def mask_payload(
@@ -138,6 +142,6 @@ def mask_payload(
     return replace(mask_json(text), is_decoded=True)
 
 
-def mask_field(text: str | None) -> str | None:
+def mask_field(text: str | None, budget: Budget | None = None) -> str | None:
     """Mask a text column, such as an error or a build, and then truncate it."""
-    return text and mask_and_truncate(text, MAX_FIELD_LENGTH)
+    return text and mask_and_truncate(text, MAX_FIELD_LENGTH, budget)

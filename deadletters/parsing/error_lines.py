@@ -33,7 +33,9 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
         return _mask_first_line(text, limit)
     exception, first_line = find_headline(clean_error_text(error)), text.partition("\n")[0].rstrip()
     is_first_line = first_line.startswith(exception.type) and first_line.endswith(exception.message.strip())
-    return _mask_first_line(text if is_first_line else _format(exception, text), limit)
+    if is_first_line:
+        return _mask_first_line(text, limit)
+    return _find_enclosing_secret(exception, text, limit) or _mask_first_line(_format(exception, text), limit)
 
 
 def mask_other_error_lines(error: str, limit: int) -> list[str]:
@@ -62,7 +64,19 @@ def _format(exception: ParsedException, text: str) -> str:
     return f"{': '.join(filter(None, [name, exception.message]))}\n{rest}"
 
 
+def _find_enclosing_secret(exception: ParsedException, text: str, limit: int) -> str:
+    """Return the exception's line, masked, if the lines before it make it part of a secret. Otherwise return ""."""
+    part = exception.message or exception.type
+    if (start := text.rfind(part)) < 0:
+        return ""
+    context = text[max(start - limit, 0) : start + min(len(part), MAX_LINE_LENGTH)]
+    line = mask_text(context).rpartition("\n")[2]
+    return "" if line == mask_text(context.rpartition("\n")[2]) else line.strip()
+
+
 def _mask_first_line(text: str, limit: int) -> str:
     # The second line is included because it may close a secret that starts on the first.
-    head = "\n".join(text[:limit].split("\n", 2)[:2])
+    lines = text[:limit].split("\n", 2)
+    # In an object that is still open, any later line can name a value as secret.
+    head = "\n".join(lines if lines[0].count("{") > lines[0].count("}") else lines[:2])
     return mask_text(head).partition("\n")[0]

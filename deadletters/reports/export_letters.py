@@ -26,7 +26,7 @@ from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
 from queues.core.json_text import RawJSON, dump_json
 from queues.core.masking import MaskedJSON
-from queues.core.redaction import mask_subject, mask_text
+from queues.core.redaction import Budget, mask_subject, mask_text
 
 MAX_LETTERS = 100_000
 
@@ -162,7 +162,7 @@ def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
 
 def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
     """Serialize a letter loaded by `detail.get_letter`."""
-    contents = mask_letter(letter)
+    contents, budget = mask_letter(letter), Budget()
     return {
         **_serialize_common(letter),
         "fingerprint_version": letter.error_fingerprint_version,
@@ -174,7 +174,7 @@ def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
             {"type": mask_text(subject.type), "id": mask_subject(subject.type, subject.id)}
             for subject in detail.get_subjects(letter)
         ],
-        "occurrences": [_serialize_occurrence(occurrence) for occurrence in detail.get_occurrences(letter)],
+        "occurrences": [_serialize_occurrence(occurrence, budget) for occurrence in detail.get_occurrences(letter)],
         "notes": [serialize_note(note) for note in detail.get_notes(letter)],
         "metadata": RawJSON(contents.metadata.text),
         "payload_version": letter.edited_version or 1,
@@ -195,15 +195,15 @@ def serialize_note(note: Note) -> dict[str, Any]:
     return {"at": format_time(note.written_at), "by": note.author, "text": mask_text(note.text)}
 
 
-def _serialize_occurrence(occurrence: Occurrence) -> dict[str, Any]:
+def _serialize_occurrence(occurrence: Occurrence, budget: Budget) -> dict[str, Any]:
     return {
         "number": occurrence.number,
         "at": format_time(occurrence.dead_lettered_at),
         "build": mask_field(occurrence.generation),
         "cause": mask_field(occurrence.cause),
         "reason": reason_name(occurrence.failure_reason),
-        "error": mask_field(occurrence.error_text),
-        "last_reported_error": mask_field(occurrence.last_reported_error),
+        "error": mask_field(occurrence.error_text, budget),
+        "last_reported_error": mask_field(occurrence.last_reported_error, budget),
         "attempts": occurrence.attempts,
         "delays": occurrence.delays,
         "recovery_sent_at": format_time(occurrence.recovery_sent_at),

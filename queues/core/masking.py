@@ -16,9 +16,9 @@ from typing import Any, Self
 
 from deadletters.common.text import make_storable
 from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json, join_pointer
-from queues.core.redaction import MASK, find_secret_keys, is_secret_item, mask_text
+from queues.core.redaction import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
-WALKER_VERSION = 1
+WALKER_VERSION = 2
 """Increase this when a change to this module changes its results, so that stored views are rebuilt."""
 
 MAX_VALUES = 50_000
@@ -110,12 +110,13 @@ class MaskedJSON:
         return visit(self.value, "")
 
 
-def mask_json(text: str, *, is_complete: bool = True) -> MaskedJSON:
+def mask_json(text: str, *, is_complete: bool = True, max_steps: int = MAX_STEPS) -> MaskedJSON:
     """Mask a JSON text of any size and depth. Any other text is hidden.
 
     Args:
         text: The text to mask.
         is_complete: False if `text` is only the beginning of the document.
+        max_steps: The `Budget` that all its keys and values share.
     """
     reader = JSONReader(text, max_values=MAX_VALUES, is_complete=is_complete)
     value = reader.read()
@@ -123,7 +124,7 @@ def mask_json(text: str, *, is_complete: bool = True) -> MaskedJSON:
         return MaskedJSON(None, _REASONS[Gap.INVALID])
     if isinstance(value, Gap):
         return MaskedJSON(None, _REASONS[value])
-    walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES)
+    walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES, budget=Budget(max_steps))
     return MaskedJSON(walker.visit(value), _REASONS[reader.gap or walker.hidden_reason])
 
 
@@ -133,7 +134,7 @@ def mask(value: Any) -> Any:
     Objects become dicts with the same number and order of members. A key that would repeat an earlier one gets a
     suffix such as " (2)". NUL and lone surrogates are escaped.
     """
-    return _Walker(characters=sys.maxsize, values=sys.maxsize).visit(value)
+    return _Walker(characters=sys.maxsize, values=sys.maxsize, budget=Budget()).visit(value)
 
 
 @dataclass(kw_only=True)
@@ -143,11 +144,13 @@ class _Walker:
     Attributes:
         characters: How many more characters may be examined.
         values: How many more values may be read from JSON inside strings.
+        budget: How much more work the rules may do.
         masks: How many keys and values have been masked.
     """
 
     characters: int
     values: int
+    budget: Budget
     masks: int = 0
     escape_level: int = 0
     hidden_reason: Gap | None = None
@@ -206,6 +209,8 @@ class _Walker:
             if _SCIENTIFIC_INTEGER.fullmatch(text):  # A card number that has passed through a double.
                 text = f"{Decimal(text):f}"
             masked = mask_text(text)
+        if masked == TOO_COMPLEX:
+            return self.hide(value, Gap.TOO_LARGE)
         if masked == text:
             return make_storable(text) if isinstance(value, str) else value
         self.masks += 1
@@ -231,7 +236,7 @@ class _Walker:
                 copied = index = len(text) if reader.gap else index
             if start.start() == 0 and reader.index == len(text) and not reader.gap:
                 return "".join(parts) or text
-        return mask_text("".join(parts) + text[copied:])
+        return mask_text("".join(parts) + text[copied:], self.budget)
 
     def hide(self, value: Any, reason: Gap) -> Masked:
         self.masks += 1

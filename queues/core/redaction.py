@@ -7,6 +7,7 @@ MASK_KEYS and MASK_PATTERNS settings add to them, and MASK_EXEMPT_KEYS exempts f
 import re
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
@@ -17,7 +18,7 @@ from django.conf import settings
 from deadletters.common.text import truncation_marker
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
 from queues.core import secrets
-from queues.core.secrets.formats import Span, find_by_syntax, find_keys
+from queues.core.secrets.formats import Span, count_triggers, find_at_cuts, find_by_syntax, find_keys
 from queues.core.secrets.names import Names, fold_case
 from queues.core.secrets.text import COMMON_FIELDS, NAME_FIELDS, VALUE_FIELDS, find_by_name
 from queues.core.secrets.values import is_secret_value
@@ -26,7 +27,12 @@ MASK = "••••••"
 
 MAX_TEXT_LENGTH = 1_000_000
 """The part of a text beyond this number of characters is hidden."""
+TOO_COMPLEX = f"{MASK} (hidden: too complex to mask)"
+"""Replaces a text that would exceed its `Budget`."""
+MAX_STEPS = 4_000_000
 
+_STEPS_PER_NAME = 80
+_STEPS_PER_TRIGGER = 30
 _TRUNCATION_MARGIN = 4_000
 """How many characters beyond the limit `mask_and_truncate` reads to recognise a secret that crosses it."""
 _PARTIAL_SECRET_LENGTH = 200
@@ -39,6 +45,8 @@ _PRIVATE_KEY_MEMBERS = frozenset({"d", "p", "q", "dp", "dq", "qi", "k"})
 
 _SYNTAX_CHARACTER = re.compile(r"[\s=:/<({$]")
 _ESCAPE = re.compile(r"%[0-9a-fA-F]{2}")
+# A terminal colour, or a control character that was escaped when the text was stored.
+_CONTROL_SEQUENCE = re.compile(r"(?:\x1b|\\x1b|\\u001b)\[[\d;]{0,20}+m|\\x[01][0-9a-f]")
 _URL_PART = re.compile(r"""[^\s,;&"'<>]*+""")  # The rest of one name=value pair of a query string.
 _FIELD_NAME = re.compile(r"[\w.\[\]-]{1,100}")
 _LONG_WORD = re.compile(r"(?<![\w.+-])[\w.+-]{1000,}+")
@@ -48,6 +56,26 @@ _SOURCE_HASH = sha256(
     b"".join(path.read_bytes() for path in [Path(__file__), *sorted(Path(secrets.__file__).parent.glob("*.py"))])
     + f"{TOKEN_PATTERN.pattern}{SOURCE_TOKEN_PATTERN.pattern}".encode()
 ).hexdigest()
+
+
+class _BudgetExceeded(Exception):
+    pass
+
+
+@dataclass
+class Budget:
+    """Limits the work on one text, or on several that share it. Hostile text can take 100 times as long as prose.
+
+    A step is about the work of reading one character of prose. The first reading of a text is free, so its length
+    needs a limit of its own.
+    """
+
+    steps: int = MAX_STEPS
+
+    def spend(self, steps: int) -> None:
+        if steps > self.steps:
+            raise _BudgetExceeded
+        self.steps -= steps
 
 
 class _Rules:
@@ -135,42 +163,65 @@ def mask_subject(subject_type: str, subject_id: str) -> str:
     return MASK if is_secret(subject_type) or mask_text(subject_type) != subject_type else mask_text(subject_id)
 
 
-def mask_and_truncate(text: str, limit: int) -> str:
+def mask_and_truncate(text: str, limit: int, budget: Budget | None = None) -> str:
     """Mask a text and then truncate it to `limit` characters, in time that does not depend on its length."""
     if len(text) > limit + _TRUNCATION_MARGIN:
-        masked = _drop_partial_secret(mask_text(text[: limit + _TRUNCATION_MARGIN]))
-    elif len(masked := mask_text(text)) <= limit or len(text) <= limit:
+        masked = _drop_partial_secret(mask_text(text[: limit + _TRUNCATION_MARGIN], budget))
+    elif len(masked := mask_text(text, budget)) <= limit or len(text) <= limit:
         return masked
     return masked[:limit] + truncation_marker(len(text))
 
 
-def mask_text(text: str) -> str:
-    """Mask the secrets in free text. The time is linear in its length, and masking the result changes nothing."""
+def mask_text(text: str, budget: Budget | None = None) -> str:
+    """Mask the secrets in free text. Masking the result changes nothing.
+
+    Returns `TOO_COMPLEX` if the budget is exceeded. The default budget grows with the text's length.
+    """
+    try:
+        return _mask_text(text, budget or Budget(min(50_000 + 28 * len(text), MAX_STEPS)))
+    except _BudgetExceeded:
+        return TOO_COMPLEX
+
+
+def _mask_text(text: str, budget: Budget) -> str:
     rules, length = _get_rules(), len(text)
     # A mask can change how the text around it is read, so the rules are applied until they find nothing more.
     for _ in range(_MAX_PASSES):
         head = text[:MAX_TEXT_LENGTH]
-        masked = _replace(head, _find_secrets(head, rules))
+        masked = _replace(head, _find_secrets(head, rules, budget))
         if "%" in masked:
-            masked = _replace(masked, _find_percent_encoded(masked, rules))
+            masked = _replace(masked, _find_percent_encoded(masked, rules, budget))
         if masked == text:
             return masked
         if max(len(text), len(masked)) > MAX_TEXT_LENGTH:
             masked = f"{_drop_partial_secret(masked[:MAX_TEXT_LENGTH])[: MAX_TEXT_LENGTH - 100]}{MASK}"
             masked += f"\n{truncation_marker(length)}"
         text = masked
-    return MASK
+        budget.spend(len(text))
+    raise _BudgetExceeded
 
 
 def _drop_partial_secret(masked: str) -> str:
     """Remove the end of a text that was cut before it was masked."""
-    return masked if masked.endswith(MASK) else masked[:-_PARTIAL_SECRET_LENGTH]
+    return masked if masked.endswith((MASK, TOO_COMPLEX)) else masked[:-_PARTIAL_SECRET_LENGTH]
 
 
-def _find_secrets(text: str, rules: _Rules) -> list[Span]:
+def _find_secrets(text: str, rules: _Rules, budget: Budget) -> list[Span]:
+    spans = _apply_rules(text, rules, budget)
+    if ("\\" in text or "\x1b" in text) and _CONTROL_SEQUENCE.search(text):
+        # These sequences end with a letter or digit, which would be read as the start of the next word.
+        budget.spend(len(text))
+        spans += _apply_rules(_CONTROL_SEQUENCE.sub(lambda match: " " * len(match[0]), text), rules, budget)
+    return spans
+
+
+def _apply_rules(text: str, rules: _Rules, budget: Budget) -> list[Span]:
     spans = list(find_keys(text))
     if _SYNTAX_CHARACTER.search(text):
         lowercase = fold_case(text)
+        names = len(rules.names.fragment.findall(lowercase))
+        budget.spend(names * _STEPS_PER_NAME + count_triggers(lowercase) * _STEPS_PER_TRIGGER)
+        spans += find_at_cuts(text)
         spans += find_by_syntax(text, lowercase)
         spans += find_by_name(text, lowercase, rules.names)
     if rules.patterns:
@@ -181,18 +232,19 @@ def _find_secrets(text: str, rules: _Rules) -> list[Span]:
     return [(start, end) for start, end in spans if start < end and text[start:end] != MASK]
 
 
-def _find_percent_encoded(text: str, rules: _Rules) -> Iterator[Span]:
+def _find_percent_encoded(text: str, rules: _Rules, budget: Budget) -> Iterator[Span]:
     """Yield the offsets from each percent-encoded secret to the end of its part of the URL.
 
     The rest is masked too, because an encoded delimiter such as %20 or %26 may belong to the secret.
     """
     decoded, layers = text, list[list[int]]()
     while len(layers) < _MAX_DECODINGS and _ESCAPE.search(decoded):
+        budget.spend(len(decoded) + 4 * decoded.count("%"))
         # Each escape becomes one character. These are their offsets in the decoded text.
         layers.append([match.start() - 2 * index for index, match in enumerate(_ESCAPE.finditer(decoded))])
         decoded = _ESCAPE.sub(lambda match: chr(int(match[0][1:], 16)), decoded)
     position = 0
-    for start, end in sorted(_find_secrets(decoded, rules)) if layers else ():
+    for start, end in sorted(_find_secrets(decoded, rules, budget)) if layers else ():
         for offsets in reversed(layers):
             start, end = start + 2 * bisect_left(offsets, start), end + 2 * bisect_left(offsets, end)
         if end > position and (rest := _URL_PART.match(text, end)):

@@ -184,6 +184,40 @@ _BEARER = re.compile(
 )
 _BASIC = re.compile(r"\bbasic\s++•*+(?P<secret>[A-Za-z0-9+/]{6,}+)=*+", re.IGNORECASE)
 
+_CUT = re.compile(r"\n?… \(truncated, [\d,]++ characters\)(?P<middle> …\n)?")  # See `deadletters.common.text`.
+_MAX_CUT_WORD = 100
+_LAST_WORD = re.compile(r"[^\s•]++(?: \d{4,6}\b)*+")  # Matches reversed text. A card number has several groups.
+# Up to the next line that starts a frame or an exception, but no more than the length of a private key.
+_AFTER_CUT = re.compile(
+    r"""
+    (?! • )
+    (?: (?! ^ (?: [ \t|]{0,40}+ (?: File[ ]" | at[ ] | \#\d | Caused[ ]by | Traceback[ ] )
+                | [\w.]{0,200} (?:Error|Exception) \b | [^\n"']{0,200} \.[a-z]{2,4}:\d ) ) (?s:.) ){0,4000}+
+    (?: (?<!\n) \S*+ )?
+    """,
+    re.VERBOSE | re.MULTILINE,
+)
+
+
+def find_at_cuts(text: str) -> Iterator[Span]:
+    """Yield the offsets of what could be part of a secret where a text was truncated before it was stored.
+
+    The name or the prefix by which the secret would be recognised may be in the part that was dropped.
+    """
+    position = 0
+    for cut in _CUT.finditer(text) if "… (truncated" in text else ():
+        word = _LAST_WORD.match(text[max(cut.start() - _MAX_CUT_WORD, 0) : cut.start()][::-1])
+        if word and any(map(str.isdigit, word[0])):
+            yield cut.start() - len(word[0]), cut.start()
+        if cut["middle"] and cut.end() > position and (rest := _AFTER_CUT.match(text, cut.end())):
+            position = rest.start() + len(rest[0].rstrip("\n"))
+            yield rest.start(), position
+
+
+def count_triggers(lowercase: str) -> int:
+    """Return the number of places at which `find_by_syntax` has more to do than in prose."""
+    return sum(map(lowercase.count, _SYNTAX_PATTERNS))
+
 
 def find_keys(text: str) -> Iterator[Span]:
     """Yield the offsets of vendors' keys, our own tokens and card numbers."""

@@ -120,6 +120,7 @@ class Names:
         # The longest key comes first, so that `api_key` is preferred to `key`.
         self._kinds = {key.replace("_", ""): kinds[key] for key in sorted(kinds, key=len, reverse=True)}
         self._suffixes = tuple(key for key in self._kinds if len(key) >= _MIN_SUFFIX_LENGTH)
+        self._endings = (*self._kinds, *(key[:-1] for key in self._kinds if key.endswith("s")))
         self._extra = {key.replace("_", "") for key in self._extra}
         # Each key contains one of these words.
         words = {key.removesuffix("_id").removesuffix("_no").rpartition("_")[2] for key in kinds}
@@ -168,6 +169,8 @@ class Names:
 
     def _match_end(self, words: list[str]) -> tuple[str, list[str]]:
         """Return the longest key with which the words end, or "", and the words before it."""
+        if not "".join(words).rstrip("0123456789").removesuffix("s").endswith(self._endings):
+            return "", words
         for start in range(len(words)):
             joined = "".join(words[start:]).rstrip("0123456789")
             for candidate in (joined, joined.removesuffix("s")):

@@ -92,3 +92,15 @@ def test_secrets_are_masked():
     text = printed(raised(ValueError("password=hunter2"), raised(OSError("amqp://shop:hunter2@broker"))))
 
     assert "hunter2" not in "".join([mask_error_line(text), *mask_other_error_lines(text, 1_000)])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'ValueError: {"value": "hunter2",\n "order": 1,\n "name": "password"}',
+        "password:\n  hunter2\n    at a.b(C.java:1)",
+        "Bad key -----BEGIN " + "PRIVATE KEY-----\nabc\nhunter2\n\tat a.b(C.java:1)",
+    ],
+)
+def test_value_is_masked_when_another_line_makes_it_secret(text: str) -> None:
+    assert "hunter2" not in mask_error_line(text)

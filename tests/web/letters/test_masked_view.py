@@ -58,10 +58,11 @@ def read_everywhere(client, letter):
         (lambda: f'{{"padding": "{"x" * 300_000}", {FIELDS}}}', False),
         (lambda: f'{{"padding": "{"x" * 2_000_000}", {FIELDS}}}', True),
         (lambda: f'{{{FIELDS}, "value": "{SECRET}", "z": "{"x" * masked.MAX_PAYLOAD_BYTES}", "name": "token"}}', True),
+        (lambda: f'{{"costly": "{"pw " * 100_000}", {FIELDS}}}', True),
         (lambda: '{"a": ' * 70 + f"{{{FIELDS}}}" + "}" * 70, False),
         (lambda: f'{{{FIELDS}, "order": "\\u0000\\ud800"}}', False),
     ],
-    ids=["padded", "long value", "cut off", "nested", "not jsonb"],
+    ids=["padded", "long value", "cut off", "costly", "nested", "not jsonb"],
 )
 def test_payload_stored_as_bytes_is_masked_and_can_be_revealed(lead, lea, build, is_partly_hidden):
     letter = create_raw_letter(build().encode())
@@ -131,3 +132,12 @@ def test_payload_that_postgresql_cannot_print_is_hidden():
     DeadLetter.objects.update(envelope=Cast(Value("[" + ",".join(["1e131000"] * 9_000) + "]"), JSONField()))
 
     assert masked.mask_letter(masked.with_contents(DeadLetter.objects.all()).get()).payload.is_hidden
+
+
+def test_occurrences_of_an_export_share_one_budget(lead):
+    letter = create_letter(occurrence_count=3)
+    letter.occurrences.update(error_text="pw " * 20_000)
+
+    occurrences = json.loads(lead.get(get_url("letter_export", letter)).getvalue())["occurrences"]
+
+    assert [MASK in occurrence["error"] for occurrence in occurrences] == [False, False, True]

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from deadletters.common.text import truncate
+from deadletters.common.text import excerpt, excerpt_ends, truncate
 from queues.conf import QueueSettings
 from queues.core.exceptions import InvalidSetting
 from queues.core.json_text import MAX_DEPTH
 from queues.core.masking import mask
-from queues.core.redaction import MASK, is_secret, mask_and_truncate, mask_subject, mask_text
+from queues.core.redaction import MASK, TOO_COMPLEX, Budget, is_secret, mask_and_truncate, mask_subject, mask_text
 
 SECRET = "hunter2-s3cr3t"
 
@@ -362,3 +362,54 @@ def test_card_number_is_masked_without_a_field_name(number: str) -> None:
 )
 def test_other_long_numbers_are_not_masked(text: str) -> None:
     assert mask_text(text) == text
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "-----BEGIN " + "PRIVATE KEY-----\n" + f"{SECRET}\n" * 5,
+        f'{{\n  "auth": {{\n    "user": "bob",\n    "x": "{SECRET}"\n  }}\n}}',
+        f"amqp://shop:{SECRET}@broker/",
+        f"shop:{SECRET}@tcp(db)/shop",
+        "ghp" + "_hunter2" + "aB3" * 10,
+    ],
+    ids=["private key", "indented JSON", "URL", "DSN", "vendor key"],
+)
+def test_secret_is_masked_wherever_its_text_was_truncated_before_it_was_stored(text: str) -> None:
+    for length in range(1, len(text) + 1):
+        stored = [excerpt(f"{text} and more", length)]
+        stored += (excerpt_ends(padding * 500 + text, 2 * length) for padding in ("x\n", "x "))
+        for masked in map(mask_text, stored):
+            assert "hunter2" not in masked
+            assert mask_text(masked) == masked
+
+
+def test_frames_after_a_truncated_middle_stay_readable() -> None:
+    end = '  File "shop/tasks.py", line 7, in charge\n    pay(order)\nKeyError: 42'
+
+    assert mask_text(excerpt_ends("    retry()\n" * 100 + end, 300)).endswith(f"{MASK}\n{end}")
+
+
+@pytest.mark.parametrize(
+    "text", ["a\x00pin={}", "a\rpin={}", "\x1b[36mpassword\x1b[0m=\x1b[35m{}\x1b[0m", "\x1b[31mxoxb-{}"]
+)
+def test_colours_and_escaped_controls_do_not_hide_a_name_or_prefix(text: str) -> None:
+    text = text.format(SECRET)
+
+    assert SECRET not in mask_text(text) + mask_text(excerpt(text, 100))
+
+
+def test_text_that_is_too_costly_to_examine_is_hidden() -> None:
+    frame = '  File "django/contrib/auth/tokens.py", line 7, in check_token\n    key = get_session_key(request)\n'
+    traceback = f"{frame * 300}ValueError: /pay?to=a%20b&password="
+
+    assert mask_text(traceback + SECRET) == traceback + MASK
+    assert mask_text("pw pw pw%41 " * 5_000) == TOO_COMPLEX
+    assert mask_and_truncate("pw pw pw%41 " * 5_000, 5_000).startswith(TOO_COMPLEX)
+
+
+def test_texts_can_share_a_budget() -> None:
+    budget = Budget(1_000)
+
+    assert [mask_text("pw " * 10, budget) for _ in range(2)] == ["pw " * 10, TOO_COMPLEX]
+    assert mask_text("order 42", budget) == "order 42"
