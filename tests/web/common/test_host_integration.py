@@ -63,6 +63,7 @@ def test_default_group_permissions():
         "edit_payload",
         "reveal",
         "purge",
+        "audit_accounts",
         *configure,
         *(f"{action}_remotesource" for action in ("add", "change", "delete")),
     }
