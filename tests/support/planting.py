@@ -1,29 +1,35 @@
 """Plant a secret that the masking rules recognise in everything that a sender controls."""
 
+import bz2
 import gzip
 import json
+import lzma
 import pickle
 import re
 import zlib
 from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import fields, replace
+from io import BytesIO
 from typing import Any
 
 import msgpack
 
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.connectors import ImportedMessage
+from deadletters.connectors.jsonlines import read_batches
 from deadletters.connectors.storage import store_messages
 from deadletters.models import DeadLetter
 from queues import append_event, attribute, detail, handles, projects, publish, send
 from queues.core.payloads import PayloadLimits
 from queues.core.sources import SOURCES
 from queues.perspectives import subscribe
+from queues.receiving import store_batch
 from queues.testing import drain
+from queues.transports.incoming import IncomingMessage
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.factories import create_letter
-from tests.support.protocol import RemoteWorker
+from tests.support.protocol import RemoteWorker, failure
 
 MARK = "zq7" * 4
 """The start of every secret. The rest of a secret says where it was planted."""
@@ -31,6 +37,12 @@ MARK = "zq7" * 4
 # The mark as it is, in hexadecimal, and in Base64 at each of the three alignments. Half of it is already a leak.
 _FORMS = [MARK[:6], MARK.encode().hex(), *(b64encode(MARK[start : start + 9].encode()).decode() for start in range(3))]
 _LEAK = re.compile("|".join(map(re.escape, _FORMS)), re.IGNORECASE)
+
+DECODERS = [{"content_type": "text/x-reversed", "decoder": f"{__name__}.decode_reversed"}]
+
+
+def decode_reversed(body: Any) -> Any:
+    return json.loads(body.data[::-1])
 
 
 def find_leak(text: str) -> str | None:
@@ -58,6 +70,14 @@ def build_document(place: str) -> dict[str, Any]:
     }
 
 
+def build_trace() -> str:
+    """Return a traceback that loses the start of a private key when its middle is dropped for storage."""
+    key = "-----BEGIN " + "PRIVATE KEY-----\n" + f"{MARK}tracecut\n" * 50 + "-----END " + "PRIVATE KEY-----\n"
+    frame = '  File "shop.py", line 1, in pay\n'
+    frames = frame * ((DEFAULT_LIMITS.trace // 2 - len(key) // 2) // len(frame))
+    return f"{build_url('trace')}\n{frames * 2}{key}{frames}"
+
+
 def build_error(place: str) -> Exception:
     # The second secret crosses the length at which a stored message is truncated.
     message = f"{build_url(place)}\n".ljust(DEFAULT_LIMITS.message - 35) + build_url(f"{place}cut")
@@ -68,6 +88,7 @@ def build_error(place: str) -> Exception:
         Subject(build_url("subjecttype"), "42"),
     )
     error.__cause__ = ConnectionError(build_url("cause"))
+    error.add_note(build_url("note"))
     return detail(error, build_document("detail"))
 
 
@@ -87,6 +108,12 @@ def iter_bodies() -> Iterator[tuple[bytes, str, dict[str, Any]]]:
     yield f"<pin>{MARK}xml</pin>".encode(), "application/xml", {}
     yield gzip.compress(text), "application/gzip", {}
     yield zlib.compress(text), "application/json", {"headers": {"compression": "application/x-gzip"}}
+    yield b64encode(gzip.compress(text)), "", {}
+    yield bz2.compress(text), "application/x-bzip2", {}
+    yield lzma.compress(text), "application/x-xz", {}
+    yield text[::-1], "text/x-reversed", {}
+    yield b64encode(packed), "application/msgpack", {}
+    yield json.dumps({"__type__": "base64", "__value__": b64encode(text).decode()}).encode(), "application/json", {}
     yield packed, "application/x-msgpack", {}
     yield packed[:-5], "application/x-msgpack", {}
     yield gzip.compress(packed), "application/msgpack", {}
@@ -110,6 +137,9 @@ def plant_in_queues() -> None:
         append_event(stream, message_type, payload, headers=headers)
         publish(message_type, payload, destination=build_url("route"), headers=headers, max_attempts=attempts)
     send(build_url("nohandler"), {**payload, "padding": "x" * PayloadLimits().offload_bytes})
+    # A broker's message that cannot be received becomes a letter at once.
+    headers = {**build_document("received"), "ce-partitionkey": build_url("partition")}
+    store_batch([IncomingMessage(body=MARK.encode(), headers=headers, content_type=build_url("content"))], "orders")
     for source in SOURCES:
         drain(source)
 
@@ -117,20 +147,33 @@ def plant_in_queues() -> None:
 def plant_in_imports(connector: MemoryConnector) -> None:
     """Import a message with a secret in each of its fields, and one for each body."""
     texts = {field.name: build_url(field.name) for field in fields(ImportedMessage) if field.type in (str, str | None)}
-    failure = Failure(message=build_url("message"), trace=build_url("trace"), detail=build_document("detail"))
+    error = Failure(message=build_url("message"), trace=build_trace(), detail=build_document("detail"))
     message = build_message(
         **texts,
         body=json.dumps(build_document("body")).encode(),
-        headers={**build_document("headers"), "bytes": f"\xff{MARK}bytes".encode("latin-1")},
+        headers={**build_document("headers"), "bytes": f"\xff{MARK}bytes".encode("latin-1"), "argsrepr": MARK},
         properties=build_document("properties"),
         warnings=[build_url("warning")],
-        failure=failure,
+        failure=error,
     )
     others = [
         build_message(body=body, properties={"content_type": content_type}, **other)
         for body, content_type, other in iter_bodies()
     ]
     store_messages(connector, [message, replace(message, identity="unrecoverable", destination=None), *others])
+    line = json.dumps({**build_record("file"), "stream": build_url("filestream")}).encode()
+    for batch in read_batches(BytesIO(line), file_name=build_url("filename"), connector=connector):
+        store_messages(connector, batch.messages)
+
+
+def build_record(place: str) -> dict[str, Any]:
+    """Return the fields that a line of an import file shares with a worker's record."""
+    return {
+        **{name: build_url(place + name) for name in ("type", "id", "destination", "error", "build", "token")},
+        **{name: build_document(place + name) for name in ("headers", "properties", "detail", "decoded")},
+        "body": f"{MARK}{place}body",
+        "subjects": [{"type": "order", "id": build_url(f"{place}subject")}],
+    }
 
 
 def plant_in_remote_source() -> None:
@@ -142,7 +185,8 @@ def plant_in_remote_source() -> None:
         brokers=[build_url("broker")],
         warnings=[build_url("workerwarning")],
     )
-    worker.fail(type=build_url("task"), destination=build_url("queue"), error=build_url("remoteerror"))
+    record = failure(**build_record("remote"), worker=build_url("reporter"), warnings=[build_url("remotewarning")])
+    assert worker.send(record) == ["stored"]
 
 
 def plant_with_sql() -> None:

@@ -160,7 +160,11 @@ def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplo
     caplog.set_level(logging.DEBUG)
     with receive_webhooks() as (channel, alerts):
         connector = configure_memory_connector(
-            settings, ALERT_CHANNELS={"hook": channel}, BASE_URL="https://shop.example", METRICS_TOKEN=METRICS_TOKEN
+            settings,
+            ALERT_CHANNELS={"hook": channel},
+            BASE_URL="https://shop.example",
+            METRICS_TOKEN=METRICS_TOKEN,
+            DECODERS=planting.DECODERS,
         )
         for kind in AlertKind.values:
             AlertRule.objects.create(name=kind, kind=kind, channel="hook", threshold=1)
