@@ -1,13 +1,11 @@
 """Recognise Celery tasks among the messages of a broker. No serializer other than JSON is ever run."""
 
 import json
-import lzma
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
+from importlib import import_module
 from typing import Any
-
-import kombu.compression
 
 from deadletters.client.messages import is_task
 from deadletters.parsing import compression
@@ -43,13 +41,18 @@ def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str
 
 
 def decompress(headers: Mapping[str, Any], body: bytes) -> bytes:
-    """Return a task's body as its worker sees it, or unchanged if it is damaged or too large."""
+    """Return a task's body as its worker sees it, or unchanged if it is damaged or too large.
+
+    kombu's own decoders have no size limit, so a body with any other compression is returned unchanged too.
+    """
     if method := headers.get("compression"):
         with suppress(Exception):  # Each library has its own errors.
+            if method == "application/x-brotli":  # It has no magic number. The limit needs Brotli 1.2.
+                decompressor = import_module("brotli").Decompressor()
+                content = decompressor.process(body, output_buffer_limit=MAX_DECOMPRESSED_BYTES)
+                return bytes(content) if decompressor.is_finished() else body
             if compression.is_compressed(body):
                 return compression.decompress(body, MAX_DECOMPRESSED_BYTES)
-            if (decoder := kombu.compression.get_decoder(method)) is not lzma.decompress:  # It has a second format.
-                return bytes(decoder(body))  # Such as Brotli, if it is installed.
     return body
 
 
