@@ -6,7 +6,7 @@ stays, to a legal hold or to another team's source are left alone. The erasure's
 
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 from urllib.parse import parse_qsl
 from uuid import UUID
@@ -34,6 +34,7 @@ from deadletters.models import (
     LegalHold,
     Note,
     OperatorAction,
+    RecoveryItem,
     RecoveryRun,
     RunState,
     SavedView,
@@ -101,7 +102,7 @@ class Copies:
         ids = list(groups.select_for_update(no_key=True).values_list("pk", flat=True))
         rollup.replace_samples(ids)
         groups = groups.exclude(Exists(self.namesakes.filter(dead_letter=OuterRef("sample_letter_id"))))
-        return self.erase_text(groups, *GROUP_FIELDS)
+        return self.erase_text(groups.exclude(_is_group_held("pk")), *GROUP_FIELDS)
 
     def erase_merged_groups(self, aliases: QuerySet[GroupAlias]) -> int:
         count = 0
@@ -117,11 +118,11 @@ class Copies:
         return count
 
     def erase_notes(self, notes: QuerySet[Note]) -> int:
-        holds = LegalHold.objects.filter(lifted_at=None)
-        merged_ids = GroupAlias.objects.filter(group=OuterRef(OuterRef("group"))).values("alias")
+        held_links = DeadLetterSubject.objects.filter(IS_LEGALLY_HELD, subject_key=OuterRef("subject_key"))
         notes = (
             notes.exclude(IS_LEGALLY_HELD)
-            .exclude(Exists(holds.filter(Q(group_id=OuterRef("group")) | Q(group_id__in=merged_ids))))
+            .exclude(_is_group_held("group"))
+            .exclude(Exists(held_links))
             .exclude(Exists(self.namesakes.filter(dead_letter=OuterRef("dead_letter"))))
             .exclude(Exists(self.namesakes.filter(subject_key=OuterRef("subject_key"))))
         )
@@ -152,6 +153,13 @@ class Copies:
                 store.update_run(run.pk, **values)
                 count += 1
         return count
+
+    def erase_unused_patches(self, letter_ids: Iterable[UUID]) -> int:
+        """Erase the patches of the runs whose last letters these were, because a patch holds their corrected data."""
+        run_ids = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids).values("run")
+        remaining = RecoveryItem.objects.filter(run=OuterRef("pk"), dead_letter_id__in=DeadLetter.objects.values("pk"))
+        runs = RecoveryRun.objects.filter(~Exists(remaining), pk__in=run_ids)
+        return runs.exclude(patch="").exclude(state=RunState.PREPARING).update(patch="")
 
     def erase_saved_views(self, views: QuerySet[SavedView]) -> int:
         """Delete the views that select by the ID, because they would select other letters without it."""
@@ -253,6 +261,12 @@ def filter_by_group(rows: QuerySet[Any], field: str, groups: Sequence[FailureGro
         is_quoted |= Q(text__contains=quote)
     rows = rows.alias(text=Cast(field, TextField()))
     return rows.filter(is_quoted)
+
+
+def _is_group_held(field: str) -> Exists:
+    """Return the condition that the group in a row's field, or one that was merged into it, is under a legal hold."""
+    merged_ids = GroupAlias.objects.filter(group=OuterRef(OuterRef(field))).values("alias")
+    return Exists(LegalHold.objects.filter(Q(group_id=OuterRef(field)) | Q(group_id__in=merged_ids), lifted_at=None))
 
 
 def _erase_alerts(alerts: QuerySet[OutboxMessage]) -> int:

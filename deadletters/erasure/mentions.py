@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 from urllib.parse import quote, quote_plus
 
@@ -14,19 +14,32 @@ from deadletters.models.activity import ERASED
 from queues.core.messages import as_uuid, stream_uuid
 
 _TEXT_FIELDS = ("ArrayField", "BinaryField", "CharField", "JSONField", "TextField", "UUIDField")
-# What stands between the type and the ID in `order 42`, `order:42`, `"order_id": "42"` and `orders%2F42`.
-_SEPARATOR = r"""s?(?:[_ .-]?id)?(?:[\s:=#/"'\\+_(-]|%3A|%3D|%2F|%20){1,8}"""
-# A word starts after an escape such as %20 or \n, although these end with a letter or a digit.
-_WORD_START = r"(?:(?<![^\W_])|(?<=%[0-9a-f]{2})|(?<=\\[nrt])|(?<=\\[0-7]{3}))"
+# What stands between the type and the ID in `order 42`, `order:42`, `"order_id": "42"`, `"order", "id": "42"` and
+# `orders%2F42`.
+_SEPARATOR = r"""s?(?:(?:[_ .-]?|", ?"(?:subject_)?)id)?(?:[\s:=#/"'\\+_(-]|%3A|%3D|%2F|%20){1,8}"""
+# Thai, Chinese, Japanese and other scripts without spaces between words. Their letters do not continue a Latin word.
+_UNSPACED = r"\u0e00-\u109f\u1780-\u17ff\u2e80-\ud7ff"
+_LETTER = rf"[^\W_{_UNSPACED}]"
+# A word starts after an escape such as %20, \n or \u003c, although these end with a letter or a digit.
+_ESCAPES = (
+    r"%[0-9a-f]{2}",
+    r"\\[nrt]",
+    r"\\[0-7]{3}",
+    r"\\x[0-9a-f]{2}",
+    r"\\u00[0-7][0-9a-f]",
+    r"\\u[2-9][0-9a-f]{3}",
+)
+_WORD_START = f"(?:(?<!{_LETTER})|{'|'.join(f'(?<={escape})' for escape in _ESCAPES)})"
 
 
 class Mentions:
     """The occurrences of one subject's ID, in any case, and also URL-encoded or escaped.
 
-    An ID that could be anything, such as 42, counts only next to the subject's type, as in "order 42".
+    An ID that could be anything, such as 42, counts only next to the subject's type, as in "order 42". Nothing counts
+    within one of `other_ids`, so that acme-corp can be erased without touching acme-corp-eu.
     """
 
-    def __init__(self, subject_type: str, subject_id: str) -> None:
+    def __init__(self, subject_type: str, subject_id: str, other_ids: Iterable[str] = ()) -> None:
         self.type, self.id = subject_type, subject_id
         self.is_distinctive = _is_distinctive(subject_id)
         type_forms, id_forms = _list_forms(subject_type), _list_forms(subject_id)
@@ -41,15 +54,24 @@ class Mentions:
 
         # Neither jo.ann@shop.example nor ann@shop.example.org is ann@shop.example, and 42.5 is not 42.
         start = rf"{_WORD_START}(?<![^\W_][._-])" if "@" in subject_id else _WORD_START
-        end = r"(?![^\W_]|[.-][^\W_])" if "@" in subject_id else r"(?![^\W_]|[._-]\d)"
+        letter = _LETTER if subject_id[-1].isascii() else r"[^\W_]"
+        end = rf"(?!{letter}|[.-]{letter})" if "@" in subject_id else rf"(?!{letter}|[._-]\d)"
         rest = f"{id_forms}{end}|{streams}"
         start = start if subject_id[0].isalnum() else ""
         self._anywhere = re.compile(rf"({_WORD_START}{qualified}|{start}){rest}", re.IGNORECASE)
         next_to_type = rf'({_WORD_START}{qualified}|id": "(?={id_forms}{stored_type})){rest}'
         self._regex = self._anywhere if self.is_distinctive else re.compile(next_to_type, re.IGNORECASE)
 
+        others = {form for other in other_ids for form in (other, quote_plus(other), json.dumps(other)[1:-1])}
+        others_pattern = "|".join(map(re.escape, sorted(others, key=len, reverse=True)))
+        self._others = re.compile(f"((?i:{_WORD_START})(?:{others_pattern}){end})") if others else None
+
+    def _split(self, text: str) -> list[str]:
+        """Split a text at the IDs of other subjects, which are the parts at odd positions."""
+        return self._others.split(text) if self._others else [text]
+
     def are_in(self, text: str) -> bool:
-        return self._regex.search(text) is not None
+        return any(map(self._regex.search, self._split(text)[::2]))
 
     def are_in_filter(self, terms: Mapping[str, Any]) -> bool:
         """Return True if the terms of a letter filter name the subject, rather than another type with the same ID."""
@@ -66,7 +88,11 @@ class Mentions:
             if (value.get("subject_type"), value.get("subject_id")) == (self.type, self.id):
                 value = {**value, "subject_id": ERASED}
             return {key: self.redact(item) for key, item in value.items()}
-        return self._regex.sub(rf"\1{ERASED}", value) if isinstance(value, str) else value
+        if not isinstance(value, str):
+            return value
+        parts = self._split(value)
+        parts[::2] = [self._regex.sub(rf"\1{ERASED}", part) for part in parts[::2]]
+        return "".join(parts)
 
     def redact_comment(self, comment: str) -> str:
         """Replace the ID in a text that is known to be about the subject, where even a bare 42 is the ID."""

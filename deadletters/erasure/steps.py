@@ -1,5 +1,6 @@
 """The steps of an erasure. Each one reads a table in batches, in the order of its key, and can be repeated."""
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -11,8 +12,10 @@ from django.db import DEFAULT_DB_ALIAS, router
 from django.db.models import Exists, Model, OuterRef, QuerySet
 from django.db.models.functions import Left
 
+from deadletters.conf import conf
 from deadletters.core import permissions
 from deadletters.core.rights import get_allowed_sources
+from deadletters.core.timeouts import statement_timeout
 from deadletters.erasure.copies import Copies, filter_by_group, get_subject_types, list_messages
 from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
 from deadletters.letters.queries.listing import get_subject_key
@@ -42,6 +45,7 @@ from queues.models import DeliveryLogEntry, OutboxMessage
 PURGE_BATCH_SIZE = 500
 SCAN_BATCH_SIZE = 2_000
 MAX_LISTED_LETTERS = 20
+MAX_SIMILAR_IDS = 200
 
 LETTER_TABLES = (
     "wh_dead_letters", "deadletters_occurrences", "deadletters_payload_versions", "deadletters_search_entries",
@@ -91,6 +95,14 @@ def _select_links(subject_type: str, subject_id: str) -> QuerySet[DeadLetterSubj
     return DeadLetterSubject.objects.filter(subject_key=key, type=subject_type, id=subject_id)
 
 
+def _list_similar_ids(mentions: Mentions) -> list[str]:
+    """Return the IDs of other subjects of the same type that contain the ID as a word, or differ only in case."""
+    subjects = DeadLetterSubject.objects.filter(type=mentions.type, id__icontains=mentions.id).exclude(id=mentions.id)
+    subjects = subjects.filter(id__iregex=f"(^|[^[:alnum:]]){re.escape(mentions.id)}($|[^[:alnum:]])")
+    with statement_timeout(conf().page_timeout_seconds):
+        return list(subjects.values_list("id", flat=True).distinct()[:MAX_SIMILAR_IDS])
+
+
 class Steps:
     """Lists and performs the steps of one erasure. They update `erasure`, and the caller saves it."""
 
@@ -99,7 +111,7 @@ class Steps:
         self.mentions = mentions
         self.sources = get_allowed_sources(user, permissions.PURGE)
         self.links = _select_links(mentions.type, mentions.id)
-        self.copies = Copies(mentions, self.sources)
+        self.copies = Copies(Mentions(mentions.type, mentions.id, _list_similar_ids(mentions)), self.sources)
         self.purge_letters = partial(purge_letters, user=user, reason=reason, unblock_streams=unblock_streams)
 
     def __iter__(self) -> Iterator[Step]:
@@ -170,6 +182,7 @@ class Steps:
             # A stream's id is an unkeyed hash of its name, which often contains the subject's ID.
             items = RecoveryItem.objects.filter(dead_letter_id__in=purged & set(ids), stream_id__isnull=False)
             items.update(stream_id=None)
+            self.add_erased("runs", self.copies.erase_unused_patches(purged & set(ids)))
             self.add_erased("groups", len(groups))
             self.add_erased("delivery_log", self.copies.erase_attempts(attempts))
             self.add_erased("queued_alerts", self.copies.erase_alerts_about(groups))

@@ -5,18 +5,13 @@ CREATE FUNCTION deadletters_purged_sample() RETURNS text LANGUAGE sql IMMUTABLE 
     SELECT 'The sample letter was purged'
 $$;
 
--- Returns a group's new title: '' if the roll-up is to derive it from the new sample, or else neutral text. A title
--- that is not part of the old sample's message was written by someone, and stays. So does the exception type of a group
--- that has no new sample.
-CREATE FUNCTION deadletters_replace_title(p_title text, p_pattern text, p_message text, p_has_sample boolean)
+-- Returns the title of a group that has no letters left: its exception type, or else neutral text. A message such as
+-- "Ann: no such user" is titled with its first word too, so a type needs the usual suffix or a stack trace.
+CREATE FUNCTION deadletters_purged_title(p_title text, p_location text)
 RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT CASE
-        -- Only the beginnings are compared, because the texts can be masked and truncated differently.
-        WHEN p_title = '' OR p_title = deadletters_purged_sample()
-          OR starts_with(p_message, left(p_title, 8)) OR starts_with(p_pattern, left(p_title, 8))
-        THEN CASE WHEN p_has_sample THEN '' ELSE deadletters_purged_sample() END
-        WHEN p_has_sample AND p_title ~ '^[A-Z][\w$]+( \[.*\])?$' THEN ''
-        ELSE p_title END
+    SELECT CASE WHEN t.name ~ '(Error|Exception)$' OR (t.name IS NOT NULL AND p_location <> '') THEN t.name
+                ELSE deadletters_purged_sample() END
+      FROM substring(p_title FROM '^([A-Z][\w$]+)(?: \[.*\])?$') AS t(name)
 $$;
 
 -- Gives each of p_groups whose sample letter is gone its newest letter as the sample, or neutral text if it has none.
@@ -36,7 +31,8 @@ BEGIN
     UPDATE deadletters_failure_groups g
        SET sample_letter_id = s.dead_letter_id, message_type = coalesce(s.message_type, g.message_type),
            sample_line = CASE WHEN s.dead_letter_id IS NULL THEN deadletters_purged_sample() END,
-           title = deadletters_replace_title(g.title, g.pattern, g.sample_message, s.dead_letter_id IS NOT NULL),
+           title = CASE WHEN s.dead_letter_id IS NULL THEN deadletters_purged_title(g.title, g.location)
+                        ELSE '' END,  -- The roll-up derives it from the new sample.
            pattern = '', sample_message = ''
       FROM outdated o
       LEFT JOIN LATERAL (
@@ -69,8 +65,7 @@ BEGIN
                (a.snapshot ->> 'group')::jsonb, '{0,fields}', o.fields || jsonb_build_object(
                    'sample_letter_id', NULL, 'sample_line', deadletters_purged_sample(), 'pattern', '',
                    'sample_message', '', 'search_text', NULL,
-                   'title', deadletters_replace_title(
-                       o.fields ->> 'title', o.fields ->> 'pattern', o.fields ->> 'sample_message', false)))::text)
+                   'title', deadletters_purged_title(o.fields ->> 'title', o.fields ->> 'location')))::text)
       FROM outdated o
      WHERE a.alias = o.alias;
 END $$;

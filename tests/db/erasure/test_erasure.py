@@ -274,6 +274,50 @@ def test_other_subjects_and_unrelated_text_are_untouched(lead, subject_id):
     assert subject_id == EMAIL or get_kept(report) == {}
 
 
+@pytest.mark.parametrize(
+    ("subject_id", "other_id"), [("acme-corp", "acme-corp-eu"), ("42", "42/b"), ("AbCd1234", "abcd1234")]
+)
+def test_subject_whose_id_contains_the_id_is_untouched(lead, subject_id, other_id):
+    for stored_id in (subject_id, other_id):
+        create_letter(subjects=[("customer", stored_id)])
+    other = create_letter()
+    create_view(user=lead, name="Other", query=urlencode({"subject": f"customer:{other_id}"}), is_shared=True)
+    runs.prepare(user=lead, scope=select(subject=f"customer:{other_id}"))
+    log_attempt(failure_detail={"subjects": [{"type": "customer", "id": other_id}]})
+    services.add_note(user=lead, dead_letter_id=other.pk, text=f"customer {other_id}, customer {subject_id}")
+    tables = [model.objects.values() for model in (SavedView, RecoveryRun, DeliveryLogEntry)]
+    before = [list(rows.all()) for rows in tables]
+
+    erase(lead, subject_id)
+
+    assert [list(rows.all()) for rows in tables] == before
+    assert Note.objects.get().text == f"customer {other_id}, customer [erased]"
+
+
+def test_text_of_a_held_group_or_subject_is_kept_and_reported(lead):
+    letter = create_letter(subjects=[("order", "7")])
+    rollup.roll_up()
+    FailureGroup.objects.update(ticket=EMAIL)
+    services.add_subject_note(user=lead, subject_type="order", subject_id="7", text=EMAIL)
+    hold(group_id=get_letter_group(letter).pk)
+
+    report = erase(lead)
+
+    assert (FailureGroup.objects.get().ticket, Note.objects.get().text) == (EMAIL, EMAIL)
+    assert {FailureGroup._meta.db_table, Note._meta.db_table} <= {name for kept in report.kept for name in kept.tables}
+
+
+def test_run_loses_its_patch_with_its_last_letter(lead):
+    letter, other = create_letter(subjects=CUSTOMER), create_letter()
+    run_ids = [runs.prepare(user=lead, scope=Letters(ids=ids)) for ids in ([letter.pk], [letter.pk, other.pk])]
+    for run_id in run_ids:
+        runs.set_patch(user=lead, run_id=run_id, patch=Patch(json.dumps([{"op": "add", "path": "/to", "value": NAME}])))
+
+    erase(lead)
+
+    assert [NAME in RecoveryRun.objects.get(pk=run_id).patch for run_id in run_ids] == [False, True]
+
+
 def test_group_of_another_letter_loses_the_id_but_the_letter_is_kept(lead):
     create_letter(error=f"KeyError: {EMAIL}")
     tasks.roll_up_counts()
@@ -410,20 +454,28 @@ def test_purge_and_retention_replace_what_a_group_copied(lead, settings):
     assert FailureGroup.objects.get(pk=group.pk).title == newer.error_text
 
 
-def test_purge_keeps_a_written_title_and_cleans_a_merged_group(lead):
+def test_purge_replaces_a_title_that_only_looks_like_an_exception_type(lead):
+    letter = create_letter(error=f"{NAME}: no such user")
+    tasks.roll_up_counts()
+
+    services.purge_letters(user=lead, dead_letter_ids=[letter.pk], reason="x")
+
+    assert find_in_database(NAME) == set()
+
+
+def test_purge_keeps_the_exception_type_and_cleans_a_merged_group(lead):
     kept, first, second = (create_letter(error=f"{name}Error: {NAME}") for name in ("Key", "Value", "Type"))
     DeadLetter.objects.filter(pk=kept.pk).update(error_text="KeyError: x", error_line="KeyError: x")
     kept.occurrences.update(error_text="")
     rollup.roll_up()
     titled, merged = get_letter_group(first), get_letter_group(second)
-    FailureGroup.objects.filter(pk=titled.pk).update(title="Mail outage")
     merge_groups(target_id=get_letter_group(kept).pk, merged_ids=[merged.pk], user=lead)
 
     services.purge_letters(user=lead, dead_letter_ids=[first.pk, second.pk], reason="x")
     tasks.roll_up_counts()
 
     assert find_in_database(NAME) == set()
-    assert FailureGroup.objects.get(pk=titled.pk).title == "Mail outage"
+    assert FailureGroup.objects.get(pk=titled.pk).title == "ValueError"
     assert unmerge_group(group_id=merged.pk, user=lead).title
 
 

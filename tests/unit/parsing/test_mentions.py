@@ -20,6 +20,9 @@ from deadletters.erasure.mentions import Mentions
             'customer [erased], customer:[erased], "customer_id": [erased]',
         ),
         ("42", '{"id": "42", "type": "customer"}', '{"id": "[erased]", "type": "customer"}'),
+        ("42", '{"type": "customer", "id": "42"}', '{"type": "customer", "id": "[erased]"}'),
+        ("ann@shop.example", "用户ann@shop.example不存在", "用户[erased]不存在"),
+        ("ann@shop.example", r"\x12ann@shop.example \u003cann@shop.example", r"\x12[erased] \u003c[erased]"),
         (".*", "customer .*", "customer [erased]"),
     ],
 )
@@ -33,6 +36,8 @@ def test_mention_is_replaced(subject_id, text, expected):
         ("ann@shop.example", "joann@shop.example jo.ann@shop.example ann@shop.example.org ann@shopXexample"),
         ("CUS-10042", "CUS-100421 CUS-10042-1"),
         ("42", '42 letters, order 42, customer 421, customer 42.5, {"id": "42", "type": "order"}'),
+        ("张三", "customer 张三丰"),
+        ("ann@shop.example", r"zoëann@shop.example zo\u00ebann@shop.example"),
         ("timeout", "a timeout"),
         ("20260115", "report of 20260115"),
         (".*", "customer 42"),
