@@ -27,6 +27,8 @@ OMITTED = "$omitted"
 """The only key of an object that replaces a value. It describes the value without quoting it."""
 TYPE = "$type"
 """The key under which an object has the name of its class."""
+LIMIT_NOTICE = re.compile(r'"\$omitted": ?"(?:too large|[\d,]+ (?:characters|more items))"')
+"""Finds the place in a view's JSON text where `ViewLimits` have left something out."""
 
 _SHORT_LENGTH = 200
 """A string up to this length is included with its container, because it may be the name of its neighbour."""

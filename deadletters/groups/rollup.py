@@ -1,5 +1,6 @@
 """Roll up pending deltas into group and subject counts, and create missing groups. See `sql/counts.sql`."""
 
+import time
 from collections.abc import Sequence
 from datetime import timedelta
 from uuid import UUID
@@ -14,6 +15,8 @@ from deadletters.parsing.fingerprints import SQL_VERSION
 
 DELTA_BATCH_SIZE = 20_000
 DESCRIBE_BATCH_SIZE = 200
+DESCRIBE_SECONDS = 5
+"""Hostile errors are slow to mask, and must not keep the next roll-up waiting."""
 TREND_RETENTION = timedelta(days=90)
 MINUTE_RETENTION = timedelta(hours=2)
 NEW_GROUP_PERIOD = timedelta(hours=24)
@@ -47,10 +50,13 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
 
 @transaction.atomic
 def describe_new_groups() -> int:
-    """Describe one batch of groups that have no title yet, and return its size."""
+    """Describe one batch of groups that have no title yet, within `DESCRIBE_SECONDS`. Return their number."""
+    deadline = time.monotonic() + DESCRIBE_SECONDS
     groups = FailureGroup.objects.select_for_update(skip_locked=True).filter(title="")[:DESCRIBE_BATCH_SIZE]
-    for group in groups:
+    for count, group in enumerate(groups, 1):
         describe_group(group)
+        if time.monotonic() >= deadline:
+            return count
     return len(groups)
 
 

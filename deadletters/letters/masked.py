@@ -15,13 +15,14 @@ from django.db.models import BinaryField, Case, Expression, F, Func, JSONField, 
 from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Coalesce, Left, Substr
 
+from deadletters.common.json_view import LIMIT_NOTICE
 from deadletters.models import DeadLetter
 from deadletters.parsing.decoders import decode_body, describe_decoders
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.masking import WALKER_VERSION, MaskedJSON, mask_json
 from queues.core.redaction import Budget, get_rules_version, mask_and_truncate
 
-VERSION = 1
+VERSION = 2
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
 
 MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
@@ -139,7 +140,10 @@ def mask_payload(
         text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
     except PayloadUnreadable as error:
         return MaskedJSON(None, error.reason)
-    return replace(mask_json(text), is_decoded=True)
+    document = replace(mask_json(text), is_decoded=True)
+    if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
+        return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")
+    return document
 
 
 def mask_field(text: str | None, budget: Budget | None = None) -> str | None:

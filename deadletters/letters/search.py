@@ -5,6 +5,7 @@ triggers in `sql/search.sql` reset a row when its original changes, so this also
 masks the row, so masking never delays a move.
 """
 
+import re
 import time
 import unicodedata
 from collections.abc import Iterator, Sequence
@@ -35,6 +36,8 @@ BATCH_SIZE = 500
 LETTERS_PER_QUERY = 50
 STORED_BYTES_PER_QUERY = 256 * 1024
 """Limits the letters that are in memory at once. It is low because PostgreSQL may have compressed them 100 to 1."""
+SIZE_CLASS_BYTES = 2_048
+"""Letters are masked in the order of their stored size, in steps of this size, so that large ones delay no others."""
 MAX_INDEXED_LENGTH = 1_000
 """Characters that are searchable in each error line, message type, subject ID and field of a group."""
 TAKEOVER_DELAY = timedelta(minutes=5)
@@ -43,11 +46,21 @@ TAKEOVER_DELAY = timedelta(minutes=5)
 _MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount)
 _ENTRY_FIELDS = ("rules_version", "error_line", "text", "payload", "hidden_reason", "attributes", "is_incomplete")
 _GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
+_MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
+"""Matches within any long run of combining marks, which would take quadratic time to normalize as a whole."""
+_LETTER_ERRORS = (
+    errors.DataError,
+    errors.OutOfMemory,
+    errors.ProgramLimitExceeded,
+    errors.QueryCanceled,
+    errors.StatementTooComplex,
+)
+"""The errors that the contents of one letter can cause while they are read."""
 
 
 def fold(text: str) -> str:
     """Return the form in which text is stored and searched: escaped as on a page, and without case."""
-    return unicodedata.normalize("NFC", escape_controls(text).casefold())
+    return "".join(unicodedata.normalize("NFC", part) for part in _MARKS.split(escape_controls(text).casefold()))
 
 
 def get_current_entries() -> QuerySet[LetterSearchEntry]:
@@ -120,7 +133,8 @@ def build_entries(letter_ids: Sequence[UUID], deadline: float) -> Iterator[Lette
     batches: list[list[UUID]] = []
     batch_bytes = 0
     sizes = dict(DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", size))
-    for letter_id, stored_bytes in ((pk, sizes[pk]) for pk in letter_ids if pk in sizes):
+    for letter_id in sorted((pk for pk in letter_ids if pk in sizes), key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES):
+        stored_bytes = sizes[letter_id]
         batch_bytes += stored_bytes
         if not batches or len(batches[-1]) == LETTERS_PER_QUERY or batch_bytes > STORED_BYTES_PER_QUERY:
             batches.append([])
@@ -188,7 +202,7 @@ def _build_batch(letter_ids: Sequence[UUID]) -> Iterator[LetterSearchEntry]:
         with transaction.atomic():
             letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
     except (DataError, OperationalError) as error:
-        if not isinstance(error.__cause__, errors.DataError | errors.ProgramLimitExceeded | errors.StatementTooComplex):
+        if not isinstance(error.__cause__, _LETTER_ERRORS):
             raise
         if len(letter_ids) == 1:
             yield _build_hidden_entry(letter_ids[0], error)

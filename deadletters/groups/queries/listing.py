@@ -88,6 +88,8 @@ SELECT * FROM (SELECT group_id, {{rank}} AS rank, count(*) OVER () FROM ({SOURCE
 
 def get_page(filters: GroupFilter, *, now: datetime, previous_visit: datetime | None = None) -> CursorPage[GroupRow]:
     """Return one page of matching groups. `previous_visit` is the time of the user's previous visit."""
+    if filters.names_secret:
+        return CursorPage(rows=[], total=0)
     groups = _filter_groups(filters, now)
     truncated = False
     source = filters.source_table
@@ -205,7 +207,7 @@ def get_suggestions() -> Mapping[str, Sequence[str]]:
 
 
 def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
-    groups = FailureGroup.objects.none() if filters.names_secret else FailureGroup.objects.all()
+    groups = FailureGroup.objects.all()
     if filters.state == "muted":
         groups = groups.filter(
             Q(muted_until__gt=now) | Q(muted_until_generation__isnull=False) | Q(muted_until_count__gt=F("letters"))

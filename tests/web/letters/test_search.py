@@ -1,23 +1,28 @@
 """Text and payload search: it covers every letter, never matches a secret, and reports what it skipped."""
 
+import json
+import unicodedata
 from datetime import timedelta
 
 import pytest
 from django.core.exceptions import ValidationError
 from django.core.management import call_command
 from django.db import connection
-from django.db.models import F
+from django.db.models import F, Func, TextField
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters import tasks
+from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.filters import LetterFilter
-from deadletters.groups import refingerprint
-from deadletters.letters import search
+from deadletters.groups import refingerprint, rollup
+from deadletters.letters import masked, search
 from deadletters.letters.queries import listing, text_search
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry
+from deadletters.reports import export_letters
 from queues import periodic
 from queues.core.redaction import MASK
+from tests.support.api import APIClient
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_text, select, select_one
 from tests.support.listing import get_row_ids, list_ids
@@ -171,6 +176,43 @@ def test_letter_that_cannot_be_masked_is_hidden_and_does_not_stop_the_others(pag
     assert not is_index_due()
 
 
+def test_letter_that_exceeds_the_statement_timeout_does_not_stop_the_others(page, monkeypatch):
+    _slow, letter = create_letter(payload=PAYLOAD, message_type="slow"), create_letter(payload=PAYLOAD)
+    cancel = "CASE WHEN message_type = 'slow' THEN pg_cancel_backend(pg_backend_pid())::text || pg_sleep(5) END"
+    wait = Func(template=cancel, output_field=TextField())
+    monkeypatch.setattr(search, "with_contents", lambda letters: masked.with_contents(letters).annotate(wait=wait))
+
+    search.update_index()
+
+    response = page.get("/letters/", {"payload": "quoted"})
+    assert (get_row_ids(response), get_limits(response)) == ([letter.pk], {"hidden"})
+
+
+def test_small_letters_are_indexed_before_large_ones(page):
+    large = json.dumps([f"token{number}" for number in range(5_000)])
+    _before, letter, _after = (create_letter(payload=payload) for payload in (large, '"needle"', large))
+
+    assert search.update_index(seconds=0) == 1
+    assert list_ids(page, payload="needle") == [letter.pk]
+
+
+def test_long_run_of_combining_marks_is_normalized_in_parts(monkeypatch):
+    parts, normalize = [], unicodedata.normalize
+    monkeypatch.setattr(unicodedata, "normalize", lambda form, text: parts.append(text) or normalize(form, text))
+
+    assert search.fold("a" + "\u0301\u0316\u0f73" * 1_000 + " Zoe\u0308").endswith(" zo\u00eb")
+    assert max(map(len, parts)) < 100
+
+
+def test_groups_that_are_slow_to_describe_are_left_for_the_next_roll_up(monkeypatch):
+    create_letter(error="KeyError: a"), create_letter(error="OSError: b")
+    monkeypatch.setattr(rollup, "DESCRIBE_SECONDS", 0)
+
+    for remaining in (1, 0):
+        refingerprint.update_groups()
+        assert FailureGroup.objects.filter(title="").count() == remaining
+
+
 def test_deleting_a_letter_deletes_its_indexed_text():
     create_letter()
     search.update_index()
@@ -282,6 +324,17 @@ def test_exact_filter_does_not_confirm_a_masked_value(page, settings, url, field
     assert not any("ACCT-123456" in query["sql"] for query in queries)
 
 
+def test_api_does_not_confirm_a_masked_source(settings):
+    create_letter(source_table="ACCT-123456")
+    refingerprint.update_groups()
+    api = APIClient("Viewers")
+
+    for count in (1, 0):
+        for path in ("letters/", "groups/"):
+            assert len(api.get(path, source="ACCT-123456").json()["results"]) == count, path
+        add_rule(settings)
+
+
 def test_cursor_does_not_show_a_plain_hash_of_a_subject(page):
     for number in range(26):
         create_letter(subjects=[("api_key", str(number))])
@@ -385,6 +438,37 @@ def test_action_refuses_to_skip_a_hidden_payload_silently(terms, is_indexed):
     assert select_ids(**terms, searchable="yes") == select_ids(searchable="yes") == [letter.pk]
     assert select_ids(**terms, searchable="no") == select_ids(searchable="no") == sorted(hidden)
     assert select_ids(attribute="header.a=1") == hidden[1:]
+
+
+@pytest.mark.parametrize(
+    ("argument", "limits"),
+    [
+        ([0] * 600 + ["needle"], {"hidden"}),
+        (dict.fromkeys([*range(600), "needle"]), {"hidden"}),
+        ("hay " * 20_000 + "needle", {"hidden"}),
+        (b"hay", set()),
+    ],
+    ids=["items", "members", "characters", "bytes"],
+)
+def test_search_reports_a_view_from_which_a_limit_has_removed_a_part(page, argument, limits):
+    create_letter(envelope_raw=b"\x80\x04")
+    DeadLetter.objects.update(envelope={"decoded": json.dumps(build_view([argument], WORKER_LIMITS).value)})
+    search.update_index()
+
+    response = page.get("/letters/", {"payload": "needle"})
+
+    assert (get_row_ids(response), get_limits(response)) == ([], limits)
+
+
+def test_export_reports_its_limit_although_the_count_reached_the_deadline(page, monkeypatch):
+    create_letter(payload=PAYLOAD), create_letter(payload=PAYLOAD)
+    search.update_index()
+    monkeypatch.setattr(export_letters, "MAX_LETTERS", 1)
+    monkeypatch.setattr(listing, "count", lambda *args, **kwargs: 0)
+
+    export = b"".join(page.get("/letters/export.csv", {"payload": "quoted"}).streaming_content).decode()
+
+    assert "Truncated" in export
 
 
 @pytest.mark.parametrize("terms", [{"q": "needle"}, {"payload": "needle"}])
