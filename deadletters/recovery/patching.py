@@ -32,6 +32,8 @@ from queues.models import Source
 
 MAX_ITEMS_PER_STEP = 20
 """Each letter uses up to three subtransactions, and PostgreSQL slows down above 64 in one transaction."""
+STEP_SECONDS = 2
+"""A step starts no further letter after this time. Masking a hostile payload can take seconds."""
 LOCK_TIMEOUT_SECONDS = 2
 DRY_RUN_LETTERS = 100
 DRY_RUN_SECONDS = 2
@@ -110,6 +112,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     letters = _lock_letters([item.dead_letter_id for item in items])
 
     sent: Counter[str] = Counter()
+    processed, deadline = 0, time.monotonic() + STEP_SECONDS
     for item in items:
         try:
             with transaction.atomic():
@@ -118,7 +121,10 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
             _skip(item, error.reason, error.params)
         except (DataError, IntegrityError) as error:
             _skip(item, ItemReason.BROKEN, {"sqlstate": getattr(error.__cause__, "sqlstate", None)})
-    return sent, len(items) - sent.total()
+        processed += 1
+        if time.monotonic() >= deadline:
+            break
+    return sent, processed - sent.total()
 
 
 def get_sendable_items(run: RecoveryRun) -> QuerySet[RecoveryItem]:

@@ -63,6 +63,16 @@ def count_edited():
     return DeadLetter.objects.exclude(edited_version=None).count()
 
 
+def test_step_that_is_out_of_time_leaves_the_other_letters_to_the_next(lead, handler, monkeypatch):
+    monkeypatch.setattr(patching, "STEP_SECONDS", 0)
+    dead_letter({"zip": 1}, {"zip": 2}, {"zip": 3})
+    run = RecoveryRun.objects.get(pk=start_patched(lead))
+
+    assert patching.send_items(run, SINGLE_BATCH, 3) == ({"wh_inbox": 1}, 0)
+
+    assert item_counts(run_to_completion(run.pk).pk) == {"recovered": 3}
+
+
 def test_handler_receives_patched_payloads_and_originals_are_kept(lead, handler):
     dead_letter(*({"zip": number} for number in range(25)))
 
