@@ -35,6 +35,7 @@ ON_REQUEST = {
     "client_memory": "tests.bench.capture.client_memory",
     "client_latency": "tests.bench.capture.client_latency",
     "growth": "tests.bench.growth.growth",
+    "masking": "tests.bench.masking.masking",
     "moves": "tests.bench.moves.moves",
     "outdated_statistics": "tests.bench.bursts.outdated_statistics",
     "rabbitmq_import": "tests.bench.imports.rabbitmq_import",
