@@ -4,6 +4,7 @@ This normally happens before the letters have a group. If they have one, no tria
 first new fingerprint, and every other group that receives its letters inherits its notes, holds and links.
 """
 
+import time
 from collections import defaultdict
 from collections.abc import Sequence
 from copy import copy
@@ -47,8 +48,12 @@ def has_ungrouped_letters() -> bool:
     return GroupDelta.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).exists() or unchecked.exists()
 
 
-def refingerprint(limit: int = 5_000) -> int:
-    """Process about `limit` letters in batches and return the number updated. Locked letters wait for the next call."""
+def refingerprint(limit: int = 5_000, seconds: float = 15) -> int:
+    """Process about `limit` letters in batches and return the number updated. Locked letters wait for the next call.
+
+    No further letter is started after `seconds`, because masking a hostile error is slow.
+    """
+    deadline = time.monotonic() + seconds
     pending: QuerySet[Any] = (
         DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
         .annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"))
@@ -67,7 +72,11 @@ def refingerprint(limit: int = 5_000) -> int:
                 letter.error_text, cause=letter.cause or "", reason=letter.failure_reason, custom_key=letter.custom_key
             )
             moves[letter.error_fingerprint, (fingerprint.value, fingerprint.version)].append(letter)
+            if time.monotonic() >= deadline:
+                break
         updated += sum(_move_letters(batch, old_value, new_key) for (old_value, new_key), batch in moves.items())
+        if time.monotonic() >= deadline:
+            break
         remaining = pending.filter(pk__gt=letters[-1].pk)
     return updated
 

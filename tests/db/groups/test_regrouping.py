@@ -81,6 +81,13 @@ def test_letters_moved_by_sql_are_grouped_by_current_rules(errors, sizes):
     assert refingerprint.refingerprint() == 0
 
 
+def test_refingerprinting_that_is_out_of_time_continues_in_the_next_call():
+    for error in ERRORS:
+        create_letter(error=error)
+
+    assert [refingerprint.refingerprint(seconds=0) for _ in range(4)] == [1, 1, 1, 0]
+
+
 def test_handler_fingerprint_overrides_the_error(handlers):
     @handles("test.Charge", max_attempts=1)
     def charge(message):
