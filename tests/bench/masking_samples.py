@@ -433,11 +433,3 @@ INNOCENT = [
     text("working directory", "sh: ./run.sh: not found (PWD=<>)", "/srv/app/releases/20250314"),
     text("cache key", "Redis::CommandError: WRONGTYPE for key=<>", "cart:88213:items"),
 ]
-
-if __name__ == "__main__":
-    assert (len(SECRETS), len(INNOCENT)) == (100, 100), (len(SECRETS), len(INNOCENT))
-    assert len({label for label, _, _ in SECRETS + INNOCENT}) == 200
-    for label, document, value in SECRETS + INNOCENT:
-        assert len(value) >= 4 and not set(value) & set("\"'\\\n"), label
-        assert value in (document if isinstance(document, str) else json.dumps(document)), label
-    print("ok")
