@@ -7,6 +7,7 @@ from allauth.account.adapter import DefaultAccountAdapter
 from allauth.core import ratelimit
 from allauth.core.exceptions import ImmediateHttpResponse
 from allauth.mfa.adapter import DefaultMFAAdapter
+from allauth.mfa.models import Authenticator
 from allauth.mfa.utils import is_mfa_enabled
 from allauth.socialaccount.adapter import DefaultSocialAccountAdapter
 from django.conf import settings
@@ -81,7 +82,12 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]  # allauth is
 
 
 class MFAAdapter(DefaultMFAAdapter):  # type: ignore[misc]  # allauth is untyped
-    """Keeps users from removing a second factor that is required."""
+    """Decides who has a second factor, and keeps users from removing one that is required."""
+
+    def is_mfa_enabled(self, user: Any, types: Any = None) -> bool:
+        """Ignore recovery codes without an app, which an earlier version could leave. Sign-in never asks for them."""
+        has_app = super().is_mfa_enabled(user, [Authenticator.Type.TOTP])
+        return bool(has_app and (types is None or super().is_mfa_enabled(user, types)))
 
     def can_delete_authenticator(self, authenticator: Any) -> bool:
         return not sessions.is_second_factor_required(authenticator.user)

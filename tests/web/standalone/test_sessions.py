@@ -150,6 +150,16 @@ def test_required_factor_closes_every_route_until_it_is_set_up(admin_client, adm
     assert has_access(admin_client, "/admin/")
 
 
+def test_recovery_codes_without_an_app_are_not_a_second_factor(client, operator, settings):
+    settings.REQUIRE_SECOND_FACTOR = True
+    old_code = RecoveryCodes.activate(operator).get_unused_codes()[0]
+
+    assert log_in(client)
+    assert not has_access(client)
+    assert old_code not in enrol(client).text
+    assert has_access(client)
+
+
 def test_required_factor_cannot_be_removed(signed_in, admin_user, settings):
     settings.REQUIRE_SECOND_FACTOR = True
     enable_totp(admin_user)
