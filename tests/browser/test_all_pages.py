@@ -43,7 +43,6 @@ def long_values():
     Note.objects.create(dead_letter=letter, text=LONG, author=LONG[:150])
     Note.objects.create(group=FailureGroup.objects.get(), text=LONG, author=LONG[:150])
     create_run([letter], scope_label=LONG, actor=LONG, reason=LONG, generation=LONG)
-    search.update_index()
 
     now = timezone.now()
     insert_row("wh_inbox", message_type=LONG, error=LONG, event_data=json.dumps({LONG: LONG}))
@@ -84,7 +83,10 @@ def test_every_page_copes_with_long_values(open_page, options):
     page = open_page(**options)
     sign_in(page, "lea")
 
-    problems = check_pages(page, [*map(get_url, PAGE_NAMES), f"/letters/?q={LONG[:200]}"])
+    urls = [*map(get_url, PAGE_NAMES), f"/letters/?q={LONG[:200]}"]
+    search.update_index()  # Building the URL of a payload version has edited the letter.
+
+    problems = check_pages(page, urls)
     page.locator("[data-select-row]").check()
     page.locator("#selection").get_by_role("button", name="Assign").click()
     page.wait_for_url("**" + get_url("bulk_confirm"))

@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from deadletters.letters import search
 from deadletters.models import FailureGroup
 from tests.support.browser import sign_in
 from tests.support.grouping import add_letter, create_group
@@ -88,8 +89,10 @@ def test_header_refresh_keeps_a_note_draft(open_page):
 
 
 def test_common_attributes_load_after_the_page(open_page):
+    group = create_group(5)
+    search.update_index()
     page = open_page()
-    sign_in(page, "olga", create_group(5).get_absolute_url())
+    sign_in(page, "olga", group.get_absolute_url())
 
     page.locator(".findings a").first.click()
 

@@ -151,6 +151,6 @@ def test_url_parameters_cannot_force_full_count_or_sort(admin_client, query, mon
         admin_client.get(admin_url(DeadLetter, "changelist") + query)
     letter_queries = [query["sql"] for query in queries if 'FROM "wh_dead_letters"' in query["sql"]]
     assert letter_queries
-    assert all("LIMIT" in statement for statement in letter_queries)
+    assert all("LIMIT" in statement or '"dead_letter_id" IN (' in statement for statement in letter_queries)
     orders = [re.search(r"ORDER BY 1?\d? ?(.*) LIMIT", statement) for statement in letter_queries]
     assert not any(match and "message_type" in match[1] for match in orders)

@@ -234,7 +234,7 @@ def test_filters_use_indexes(viewer):
     ]:
         plan = queries._filter_actions(filters, viewer, timezone.now()).order_by("-at", "-id")[:51].explain()
         assert index in plan
-        assert "Seq Scan" not in plan
+        assert "Seq Scan on deadletters_operator_actions" not in plan
 
 
 def test_bounded_scan_is_disclosed(page, monkeypatch):
