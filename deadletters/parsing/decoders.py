@@ -43,7 +43,7 @@ _BASE64_GZIP_MAGIC = b64encode(GZIP_MAGIC)
 _PARAMETER = re.compile(r';\s*+([\w-]++)=("[^"]*+"|[^;]*+)')
 _COMPRESSION_NAME = re.compile("gzip|zlib|deflate|bz|lzma|xz|zst")
 _SINGLE_BYTE_CHARSET = re.compile(r"iso-8859-\d{1,2}|latin-?1|(windows-|cp)125\d")
-_JSON_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_JSON_STRING = re.compile(r'"(?>[^"\\]++|\\.)*+"?', re.DOTALL)
 _MSGPACK_ARRAYS = {*range(0x90, 0xA0), 0xDC, 0xDD}
 _MSGPACK_MAPS = {*range(0x80, 0x90), 0xDE, 0xDF}
 

@@ -39,7 +39,7 @@ _COMMON_WORD = (
     "|id|name|key|type|data|input|record|profile|session|token|password|email|address|balance|limit|quota|status"
     "|settings|credentials|permissions?|certificate|request|response|error|timeout|lookup|update|service|[a-z]+tion)"
 )
-_NAME = rf"(?!{_COMMON_WORD}(?![\w\-]|\.\w))[^\W\d]\w*+(?:[.'\\\-]\w++){{0,8}}+(?-i: [A-Z][a-z]+)?"
+_NAME = rf"(?!{_COMMON_WORD}(?![\w\-]|\.\w))[^\W\d]\w*+(?>[.'\\\-]\w++){{0,8}}+(?-i: [A-Z][a-z]+)?"
 _HOST_START = r"(?<![\w.\-])"
 _DOMAIN_SUFFIX = "(?:com|net|org|io|dev|cloud|internal|local|localdomain|lan|corp|svc|consul|example|eu|uk|de|fr|ch)"
 

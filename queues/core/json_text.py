@@ -15,8 +15,8 @@ _CONSTANTS = {"true": True, "false": False, "null": None}
 _TOKEN = re.compile(
     r"""
     [ \t\r\n]*+
-    (?: (?P<string> " (?: [^"\\]++ | \\["\\/bfnrt] | \\u[0-9a-fA-F]{4} )*+ " )
-      | (?P<number> -?(?:0|[1-9][0-9]*+) (?:\.[0-9]++)?+ (?:[eE][+-]?[0-9]++)?+ )
+    (?: (?P<string> " (?> [^"\\]++ | \\["\\/bfnrt] | \\u[0-9a-fA-F]{4} )*+ " )
+      | (?P<number> -?(?:0|[1-9][0-9]*+) (?>\.[0-9]++)?+ (?>[eE][+-]?[0-9]++)?+ )
       | (?P<other> [\[\]{}:,] | true | false | null | NaN | -?Infinity )
     )
     """,

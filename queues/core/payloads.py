@@ -22,7 +22,7 @@ PLACEHOLDER_KEY = "$deadletters"
 """The key that identifies a jsonb value as a placeholder rather than the payload."""
 
 # Possessive quantifiers and the optional closing quote keep matching linear, even for malformed JSON.
-_STRING_OR_BRACKET = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[\[\]{}]', re.DOTALL)
+_STRING_OR_BRACKET = re.compile(r'"(?>[^"\\]++|\\.)*+"?|[\[\]{}]', re.DOTALL)
 _SEPARATOR = re.compile(r"[ \t\r\n]*+[{,:}]?[ \t\r\n]*+")
 _MAX_DIGITS = 20_000
 """The most digits that a number may have before or after its point. Converting them takes quadratic time."""

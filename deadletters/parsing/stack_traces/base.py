@@ -9,7 +9,7 @@ ROOT_CAUSE_FRAMES = 3
 """Application frames that identify a root cause. Outer frames are unreliable because runtimes truncate stacks."""
 
 _EXCEPTION_LINE = re.compile(
-    r"""(?P<type>[^\W\d][\w$+`]*+(?:(?:\.|::)(?:<locals>|[^\W\d][\w$+`]*+))*+)
+    r"""(?P<type>[^\W\d][\w$+`]*+(?>(?:\.|::)(?:<locals>|[^\W\d][\w$+`]*+))*+)
         (?:[ ]\[(?P<code>[^\[\]]{1,64})\])?
         (?::[ ]?(?P<message>.*))?""",
     re.VERBOSE,

@@ -80,7 +80,7 @@ _VENDOR_KEY = re.compile(
     rf"""
     (?: (?<![A-Za-z0-9]) | (?<=\\[nrt]) ) (?= [A-Za-z0-9] [\w.~+/=:$-]{{14}} )
     (?: {" | ".join(_VENDOR_KEYS.values())} )
-    (?: [\w~+=-] | \.(?=[\w-]) | /(?=[\w+/=-]{{16}}|[\w+/]*+=) )*+
+    (?> [\w~+=-] | \.(?=[\w-]) | /(?=[\w+/=-]{{16}}|[\w+/]*+=) )*+
     """,
     re.VERBOSE | re.ASCII,
 )
@@ -95,10 +95,10 @@ _CARD_NUMBER = re.compile(
 )
 _MIN_KEY_LENGTH = 15
 _LONG_WORD = re.compile(rf"[\w.~+/=:$%-]{{{_MIN_KEY_LENGTH},}}+", re.ASCII)
-_KEY_PART = re.compile(r"[^A-Z]*+[A-Z]|(?:[a-z0-9]{0,12}+[^a-z0-9])*+[a-z0-9]{13}")
+_KEY_PART = re.compile(r"[^A-Z]*+[A-Z]|(?>[a-z0-9]{0,12}+[^a-z0-9])*+[a-z0-9]{13}")
 _KEYS_WITH_SHORT_PARTS = ("_live_", "_test_", "xox", "access-", "pat-", "amzn.")
 
-_QUOTED = r"""(?: '(?:[^'\n]|'')*+'? | "[^"\n]*+"? )"""
+_QUOTED = r"""(?: '(?>[^'\n]|'')*+'? | "[^"\n]*+"? )"""
 _NEXT = r"""(?: [ ]++ | ['"],[ ]?['"] )"""  # Between the arguments of a command, as a string or as a list.
 _ARGUMENT = rf"""(?P<secret> {_QUOTED} | [^\s'"-][^\s'"]*+ )"""
 _SEGMENT = r"[\w@.~%=•-]"
@@ -135,11 +135,11 @@ _SYNTAX_PATTERNS = {
     ":5432:": r"^ [\w.*-]++ :5432: [\w*-]++ : [\w*-]++ : (?P<secret> \S++ )",  # .pgpass
     # Tokens in the paths of URLs
     "hooks.": rf"""hooks\. (?: slack\.com | zapier\.com ) \\?/ (?:services|workflows|triggers|commands|hooks) \\?/
-                   (?P<secret> (?:{_SEGMENT}|\\?/)++ )""",
+                   (?P<secret> (?>{_SEGMENT}|\\?/)++ )""",
     "hook": rf"""
         (?: discord(?:app)?\.com \\?/api (?:\\?/v\d++)? \\?/webhooks \\?/\d++ | office(?:365)?\.com \\?/webhook(?:b2)?
           | hook\.\w++\.make\.com | /(?:web)?hooks? (?= / (?=[a-z]*+\d) [a-z0-9]{{24,}}+ (?![\w-]) ) )
-        \\?/ (?P<secret> (?:{_SEGMENT}|\\?/)++ )
+        \\?/ (?P<secret> (?>{_SEGMENT}|\\?/)++ )
     """,
     "/bot": rf"/bot\d{{5,12}}: (?P<secret> {_SEGMENT}++ )",
     "/with/key/": rf"/with/key/ (?P<secret> {_SEGMENT}++ )",
@@ -186,12 +186,12 @@ _BASIC = re.compile(r"\bbasic\s++•*+(?P<secret>[A-Za-z0-9+/]{6,}+)=*+", re.IGN
 
 _CUT = re.compile(r"\n?… \(truncated, [\d,]++ characters\)(?P<middle> …\n)?")  # See `deadletters.common.text`.
 _MAX_CUT_WORD = 100
-_LAST_WORD = re.compile(r"[^\s•]++(?: \d{4,6}\b)*+")  # Matches reversed text. A card number has several groups.
+_LAST_WORD = re.compile(r"[^\s•]++(?> \d{4,6}\b)*+")  # Matches reversed text. A card number has several groups.
 # Up to the next line that starts a frame or an exception, but no more than the length of a private key.
 _AFTER_CUT = re.compile(
     r"""
     (?! • )
-    (?: (?! ^ (?: [ \t|]{0,40}+ (?: File[ ]" | at[ ] | \#\d | Caused[ ]by | Traceback[ ] )
+    (?> (?! ^ (?: [ \t|]{0,40}+ (?: File[ ]" | at[ ] | \#\d | Caused[ ]by | Traceback[ ] )
                 | [\w.]{0,200} (?:Error|Exception) \b | [^\n"']{0,200} \.[a-z]{2,4}:\d ) ) (?s:.) ){0,4000}+
     (?: (?<!\n) \S*+ )?
     """,

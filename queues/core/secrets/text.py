@@ -26,26 +26,26 @@ _CONTEXT = 100
 _FLAGS = re.IGNORECASE | re.VERBOSE
 
 _QUOTE = r"""\\{0,8}["'`]"""  # Backslashes precede the quotes of JSON that is nested in a JSON string.
-_STRING = r"""(?: "(?:[^"\\\n]++|\\.)*+"? | '(?:[^'\\\n]++|\\.|'')*+'? | \\{1,8}"[^"\n]*+"? | \\{1,8}'[^'\n]*+'? )"""
+_STRING = r"""(?: "(?>[^"\\\n]++|\\.)*+"? | '(?>[^'\\\n]++|\\.|'')*+'? | \\{1,8}"[^"\n]*+"? | \\{1,8}'[^'\n]*+'? )"""
 _DELIMITER = r"""[,;&"'<>{}\])]"""
 # A delimiter belongs to an unquoted value if more of the value follows it, rather than the next name or a tag.
 _UNQUOTED = rf"""
-    (?: [^\s,;&"'<>{{}}\])]
+    (?> [^\s,;&"'<>{{}}\])]
       | (?: [,;&] | ["'] (?!{_DELIMITER}) ) (?! [\s"'<] | \Z | [A-Za-z_][\w.%\[\]-]{{0,40}}+ (?:=|:\s) )
       | (?!</) [<>{{}}\])]{{1,4}}+ (?! [\s"',;&<>{{}}\])] | \Z )
     )
 """
-_SCHEME = r"(?: (?:basic|bearer|digest|token|apikey|api-key|bot|jwt|key|oauth|splunk|ssws) [ ]++ )"
+_SCHEME = r"(?> (?:basic|bearer|digest|token|apikey|api-key|bot|jwt|key|oauth|splunk|ssws) [ ]++ )"
 _SCHEME_WORD = re.compile(_SCHEME, _FLAGS)
 _VALUE = re.compile(
     rf"""
-      [|>][-+]? (?: \r?\n [ ]++ [^\n]*+ )++                                         # a YAML block
+      [|>][-+]? (?> \r?\n [ ]++ [^\n]*+ )++                                         # a YAML block
     | {_SCHEME}?+
-      (?: [\w.]{{1,40}}+ \( (?: [^"'()\n]{{0,40}}+ {_STRING} ){{1,4}}+ \)?             # Secret('x')
+      (?: [\w.]{{1,40}}+ \( (?> [^"'()\n]{{0,40}}+ {_STRING} ){{1,4}}+ \)?             # Secret('x')
         | [brufn]{{0,2}} (?P<string> {_STRING} ) (?: (?!{_DELIMITER}) {_UNQUOTED}++ )?  # "x" or b'x'
         | (?: \$\{{ [\w.]{{1,80}}+ \}} | < [\w ]{{1,30}}+ > ) {_UNQUOTED}*+            # ${{NAME}} or <none>
-        | [\[({{] (?: {_STRING} | [^"'\[\](){{}}\n] )*+ [\])}}] {_UNQUOTED}*+        # a flat collection
-        | [\[({{] [ ]*+ \r?\n (?: [ \t]++ [^\n]*+ \n? )++                           # an indented one
+        | [\[({{] (?> {_STRING} | [^"'\[\](){{}}\n] )*+ [\])}}] {_UNQUOTED}*+        # a flat collection
+        | [\[({{] [ ]*+ \r?\n (?> [ \t]++ [^\n]*+ \n? )++                           # an indented one
         | [\[({{] [^\n]*+                                                           # a nested one: the whole line
         | (?P<word> {_UNQUOTED}++ )
       )
@@ -72,9 +72,9 @@ _BEFORE_SECRET_KEY = ("?", "&", "invalid ", "incorrect ", "wrong ")
 _PAIR_START = re.compile(rf"[\[(]\s*+b?{_QUOTE}\Z")
 _PAIR_END = re.compile(rf"b?({_STRING}|\d++)(?!,[ ]?['\"])", _FLAGS)
 _TAG_START = re.compile(r"<(?:[\w.-]++:)?\Z")
-_ELEMENT_TEXT = re.compile(r"<!\[CDATA\[(?:[^\]]|\](?!\]>))*+(?:\]\]>)?|[^<…]++(?=</|…|\Z)")
-_HEADER_VALUE = re.compile(r"""(?: = (?: "[^"\r\n]*+"? | '[^'\r\n]*+'? ) | [^\r\n"'] )++""", _FLAGS)
-_MORE_WORDS = re.compile(r"(?:[ ][^\s=:;,'\"]{1,30}+){1,30}+(?=[;\r\n]|\Z)")
+_ELEMENT_TEXT = re.compile(r"<!\[CDATA\[(?>[^\]]|\](?!\]>))*+(?:\]\]>)?|[^<…]++(?=</|…|\Z)")
+_HEADER_VALUE = re.compile(r"""(?> = (?: "[^"\r\n]*+"? | '[^'\r\n]*+'? ) | [^\r\n"'] )++""", _FLAGS)
+_MORE_WORDS = re.compile(r"(?>[ ][^\s=:;,'\"]{1,30}+){1,30}+(?=[;\r\n]|\Z)")
 _PROSE = re.compile(r"[.,:;]?[ ][A-Za-z][a-z']*+(?![\w=+/-])")
 _NEXT_ASSIGNMENT = re.compile(r"[A-Za-z_]++=[^=\s]")
 _FIRST_MESSAGE = re.compile(
@@ -83,7 +83,7 @@ _FIRST_MESSAGE = re.compile(
 _WORDS_BEFORE_VALUE = re.compile(
     r"""
     (?: for [ ] (?:user[ ])? \S{1,60} (?: : | [ ]is ) [ ] )?
-    (?: (?: is | was | to | value | header | provided | given | received | used | supplied | invalid | expired | revoked
+    (?> (?: is | was | to | value | header | provided | given | received | used | supplied | invalid | expired | revoked
           | incorrect | rejected | not | found | set | changed | reset | mismatch | expected | got | unknown )
         :? [ ] ){0,4}+
     """,
@@ -97,8 +97,8 @@ _FAILED_ACTION = re.compile(r"(?:failed to|unable to|cannot|could not|error) \w+
 _NOT_A_TOKEN = re.compile(r"""['"]?[^\w\s\[{(|>'"]{0,3}|[45]\d\d""")  # Punctuation, or an HTTP status
 
 # Source code in a traceback
-_SOURCE_LINE = re.compile(r"""", line \d++[^\n]*+(?:\n {4}[^\n]*+)*?\n {4}(?:[^"'\n]|"[^"\n]*+"|'[^'\n]*+')*+\Z""")
-_VARIABLE = re.compile(r"[A-Za-z_]++(?:\.[A-Za-z_]\w*+)*+(?![^\s,:)}])")
+_SOURCE_LINE = re.compile(r"""", line \d++[^\n]*+(?:\n {4}[^\n]*+)*?\n {4}(?>[^"'\n]|"[^"\n]*+"|'[^'\n]*+')*+\Z""")
+_VARIABLE = re.compile(r"[A-Za-z_]++(?>\.[A-Za-z_]\w*+)*+(?![^\s,:)}])")
 _EXPRESSION = re.compile(
     r"""
       (?: await | new ) [ ] \w
@@ -129,7 +129,7 @@ _NAME_OR_VALUE_FIELD = re.compile(
 _COLUMN_PATTERNS = {
     ")=(": r"\bkey \((?P<names>[^\n=]{1,300})\)=\((?P<values>.*?)"
            r"(?=\) (?:already exists|is not|is still|conflicts)|\)?\.?$)",
-    "values": r"\((?P<names>[^()]{1,1000}+)\)\s*+values\s*+\((?![%$?:])(?P<values>(?:'[^']*+'?|[^'\n;)]|\)(?=[,)]))*+)",
+    "values": r"\((?P<names>[^()]{1,1000}+)\)\s*+values\s*+\((?![%$?:])(?P<values>(?>'[^']*+'?|[^'\n;)]|\)(?=[,)]))*+)",
     "duplicate entry": r"duplicate entry '(?P<values>.{0,300}?)' for key '(?P<names>[\w.]++)",
     "[parameters: (": r"\[SQL: (?P<names>[^\[\]]{1,2000}+)\]\s\[parameters: \((?P<values>.*?)(?=\)\]|$)",  # SQLAlchemy
     "form-data": r"""form-data; name="(?P<names>[\w-]++)"(?:\r?\n|\\r\\n){2}(?P<values>.*?)(?=\r|\\r|$)""",
