@@ -158,7 +158,7 @@ def test_secret_cannot_be_copied_tested_or_unmasked(operation):
     ids=str,
 )
 def test_paths_into_a_secret_fail_whatever_it_contains(operation):
-    other = json.dumps({"password": "", "credentials": []})
+    other = json.dumps({"password": "zq7", "credentials": ["zq7"]})  # Empty values would not be masked.
 
     assert get_mismatch(SECRETS, operation) == get_mismatch(other, operation)
 
