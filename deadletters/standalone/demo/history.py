@@ -1,7 +1,7 @@
 """A week of history for the demo: incidents, deployments, notes and finished recovery runs.
 
-The errors come from the demo's real handlers. The letters are dead-lettered and recovered by the same SQL functions
-as in production, which accept the current time as an argument.
+The errors come from the demo's real handlers and tasks. The letters are dead-lettered and recovered by the same SQL
+functions as in production, which accept the current time as an argument.
 """
 
 import json
@@ -16,6 +16,11 @@ from django.db import connection, transaction
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor, record_many
+from deadletters.client.brokers import describe_broker
+from deadletters.client.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
+from deadletters.connectors.base import Batch, ImportedMessage
+from deadletters.connectors.importer import store_records
+from deadletters.connectors.registry import get_connectors
 from deadletters.filters.letters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.groups.refingerprint import update_groups
@@ -37,7 +42,7 @@ from deadletters.parsing.fingerprints import compute_fingerprint
 from deadletters.recovery.plan import Plan
 from deadletters.standalone.demo.handlers.common import get_stream
 from deadletters.standalone.demo.orders import build_order
-from deadletters.standalone.demo.tasks import award_loyalty_points
+from deadletters.standalone.demo.tasks import award_loyalty_points, book_revenue
 from queues import attribution, send, testing
 from queues.conf import classifiers, conf
 from queues.core.outcomes import Cause, ErrorAction, FailureReason, OutcomeKind, classify_error
@@ -149,6 +154,14 @@ INCIDENTS = (
     Incident(message_type="shop.ShipOrder", scenario="no address", count=9, owner="mei", ticket="SHOP-371"),
     Incident(message_type="shop.DeclareGoods", scenario="no tariff", count=5, country="JP"),
 )
+TASK_INCIDENT = Incident(
+    message_type=book_revenue.name,
+    scenario="success",
+    count=31,
+    age=timedelta(days=1, hours=18),
+    duration=timedelta(days=1, hours=17, minutes=55),
+    country="JP",
+)
 
 
 @transaction.atomic
@@ -191,6 +204,10 @@ def create_history() -> int:
         if incident.recovered_after:
             _recover(group, incident, letter_ids, [order for order, _ in failures], now)
 
+    if connector := get_connectors().get("celery"):
+        orders = _generate_failures(TASK_INCIDENT, random, now)
+        store_records(connector, Batch(messages=[_fail_task(order, failed_at, now) for order, failed_at in orders]))
+
     # Otherwise the schedule would recover most of the history as soon as the demo starts.
     scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
     scheduled.update(next_recovery_at=Now() + timedelta(hours=6))
@@ -209,6 +226,45 @@ def _generate_failures(incident: Incident, random: Random, now: datetime) -> Ite
         if incident.message_type == "shop.ShipOrder":
             order["warehouse"] = "south"  # The north warehouse has outages, which would cause another error.
         yield order, failed_at
+
+
+def _get_build(age: timedelta) -> str:
+    """Return the build that was running `age` ago."""
+    if age <= CURRENT_BUILD_AGE:
+        return conf().generation
+    return [name for name, build_age in EARLIER_BUILDS.items() if build_age >= age][-1]
+
+
+def _fail_task(order: dict[str, Any], failed_at: datetime, now: datetime) -> ImportedMessage:
+    """Run `book_revenue` to get its error, and return the failure as a worker would report it."""
+    app, task_id = book_revenue.app, str(uuid4())
+    args = order["order_id"], order["customer"], order["address"]["country"], order["cents"]
+    try:
+        book_revenue.run(*args)
+    except KeyError as exc:
+        failure = attribution(exc.with_traceback(exc.__traceback__ and exc.__traceback__.tb_next))
+    else:
+        raise ValueError(f"{book_revenue.name} does not fail for {args}.")
+    message = app.amqp.as_task_v2(task_id, book_revenue.name, args)
+    return ImportedMessage(
+        type=book_revenue.name,
+        identity=task_id,
+        body=json.dumps(message.body).encode(),
+        headers={name: value for name, value in message.headers.items() if name not in ARGUMENT_HEADERS},
+        properties={
+            **message.properties,
+            "content_type": "application/json",
+            "content_encoding": "utf-8",
+            ORIGINAL_PROPERTY: {"broker": describe_broker(app)},
+        },
+        destination=app.conf.task_default_queue,
+        imported_from="worker@shop",
+        failure=failure,
+        reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
+        attempts=1,
+        failed_at=failed_at,
+        build=_get_build(now - failed_at),
+    )
 
 
 def _dead_letter(
@@ -233,9 +289,7 @@ def _dead_letter(
         reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
     max_attempts = conf().get_retry_limits(INBOX, registry.get(incident.message_type)).max_attempts or 1
     attempts = 1 if is_terminal else max_attempts
-    build = conf().generation
-    if now - failed_at > CURRENT_BUILD_AGE:
-        build = [name for name, age in EARLIER_BUILDS.items() if now - age <= failed_at][-1]
+    build = _get_build(now - failed_at)
 
     DeliveryLogEntry.objects.bulk_create(
         DeliveryLogEntry(

@@ -1,9 +1,11 @@
-"""A plain Celery task, whose failures the Celery connector captures."""
+"""Plain Celery tasks, whose failures the Celery connector captures."""
 
 from celery import shared_task
 
 from deadletters.standalone.demo.outages import is_down
 from queues import Subject, attributed
+
+REVENUE_ACCOUNTS = {"CH": "3200", "NO": "3210"}  # Deliberate bug: the shop also sells to Japan.
 
 
 class LoyaltyServiceError(Exception):
@@ -18,3 +20,9 @@ def award_loyalty_points(order_id: str, *, customer: str, points: int) -> None:
     with attributed(Subject("order", order_id), Subject("customer", customer), points=points):
         if is_down("loyalty service"):
             raise LoyaltyServiceError("The loyalty service answered 503 Service Unavailable")
+
+
+@shared_task(name="shop.book_revenue")  # type: ignore[untyped-decorator]
+def book_revenue(order_id: str, customer_id: str, country: str, cents: int) -> str:
+    """Fail for orders from Japan. The task names no subjects, so they have to come from rules."""
+    return f"Account {REVENUE_ACCOUNTS[country]}: {cents} cents from {customer_id} for order {order_id}"

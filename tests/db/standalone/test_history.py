@@ -7,19 +7,23 @@ from django.db.models import Max, Min
 
 from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunState
-from deadletters.standalone.demo.history import INCIDENTS, create_history
+from deadletters.standalone.demo.history import INCIDENTS, TASK_INCIDENT, create_history
 from queues.models import InboxMessage
 from queues.testing import drain
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
-def test_history_spans_a_week_and_can_be_recovered(operator) -> None:
-    assert create_history() == sum(incident.count for incident in INCIDENTS)
+def test_history_spans_a_week_and_can_be_recovered(operator, settings) -> None:
+    connectors = {"celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector"}}
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": connectors}
+
+    assert create_history() == sum(incident.count for incident in (*INCIDENTS, TASK_INCIDENT))
 
     span = DeadLetter.objects.aggregate(first=Min("dead_lettered_at"), last=Max("dead_lettered_at"))
     assert timedelta(days=6) < span["last"] - span["first"] < timedelta(days=7)
-    assert FailureGroup.objects.count() == len(INCIDENTS)
+    assert FailureGroup.objects.count() == len(INCIDENTS) + 1
+    assert DeadLetter.objects.filter(source_table="celery").count() == TASK_INCIDENT.count
     assert set(RecoveryRun.objects.values_list("state", flat=True)) == {RunState.FINISHED}
     assert set(RecoveryItem.objects.values_list("state", flat=True)) == {ItemState.RECOVERED, ItemState.FAILED_AGAIN}
     assert not InboxMessage.objects.filter(message_type__startswith="shop.").exists()

@@ -12,13 +12,13 @@ from django.db import OperationalError, close_old_connections, transaction
 from kombu.exceptions import OperationalError as BrokerError
 
 from deadletters.standalone.demo.orders import generate_orders
-from deadletters.standalone.demo.tasks import award_loyalty_points
+from deadletters.standalone.demo.tasks import award_loyalty_points, book_revenue
 from queues import send
 from queues.core.logs import get_logger
 
 log = get_logger(__name__)
 
-MESSAGES_PER_ORDER = 11
+MESSAGES_PER_ORDER = 12
 
 
 class Command(BaseCommand):
@@ -47,8 +47,9 @@ class Command(BaseCommand):
         except OperationalError as exc:
             log.warning("order_not_placed", error=str(exc))
             return
-        points = sum(line["quantity"] * line["cents"] for line in order["lines"]) // 100
+        cents = sum(line["quantity"] * line["cents"] for line in order["lines"])
         try:
-            award_loyalty_points.delay(order["order_id"], customer=order["customer"], points=points)
+            award_loyalty_points.delay(order["order_id"], customer=order["customer"], points=cents // 100)
+            book_revenue.delay(order["order_id"], order["customer"], order["address"]["country"], cents)
         except BrokerError as exc:
-            log.warning("points_not_awarded", error=str(exc))
+            log.warning("tasks_not_sent", error=str(exc))
