@@ -198,7 +198,9 @@ class Audit:
         for record in deployment.ledger.read():
             records[record["id"]].append(record)
         return {
-            name: rules.History(case.tasks[label], records[task_ids[name]], letters[task_ids[name]])
+            name: rules.History(
+                case.tasks[label], rules.drop_repeated_crashes(records[task_ids[name]]), letters[task_ids[name]]
+            )
             for name, case, label in self.list_tasks()
         }
 

@@ -96,6 +96,25 @@ class History:
         return Outcome("failed", own_error if self.expected.error == OWN_ERROR else self.expected.error)
 
 
+def drop_repeated_crashes(records: Sequence[Record]) -> list[Record]:
+    """Return a task's records with at most one start and one death for each delivery that killed its process.
+
+    Celery's prefork pool occasionally gives such a delivery to a second process, also in a worker without Deadletters.
+    A task that was sent again is received again, so it still counts twice.
+    """
+    deliveries: list[list[Record]] = [[]]
+    for record in records:
+        if record["event"] == "received":
+            deliveries.append([])
+        deliveries[-1].append(record)
+    for delivery in deliveries:
+        starts, deaths = ([each for each in delivery if each["event"] == event] for event in ("started", "killed"))
+        if len(starts) == len(deaths):
+            for repeat in starts[1:] + deaths[1:]:
+                delivery.remove(repeat)
+    return [record for delivery in deliveries for record in delivery]
+
+
 def check_runs(history: History, round_number: int) -> Iterator[str]:
     """The task ran as often as the case says, and each run has ended."""
     starts, expected = history.select(round_number, "started"), history.expected

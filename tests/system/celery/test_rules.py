@@ -18,6 +18,7 @@ from tests.support.factories import create_user
 from tests.support.workers import eventually
 from tests.system.celery.audit import Audit
 from tests.system.celery.cases import CASES, get_representative_cases
+from tests.system.celery.rules import drop_repeated_crashes
 from tests.system.celery.setups import (
     DIMENSIONS,
     FULL_LIST,
@@ -111,6 +112,21 @@ def test_task_is_not_blamed_for_the_error_that_is_stopping_its_solo_worker(deplo
     assert [(row.message_type, "CardDeclined" in row.error_text.splitlines()[0]) for row in letters] == [
         ("fail", True)
     ] * 2
+
+
+@pytest.mark.parametrize(
+    ("events", "starts"),
+    [
+        ("received started killed started killed", 1),
+        ("received started started killed killed", 1),
+        ("received started killed received started killed", 2),
+        ("received started finished started finished", 2),
+    ],
+)
+def test_only_a_crash_that_the_pool_repeats_counts_once(events, starts):
+    records = drop_repeated_crashes([{"event": event} for event in events.split()])
+
+    assert records.count({"event": "started"}) == starts
 
 
 def test_the_setups_cover_every_supported_pair_of_values():
