@@ -62,6 +62,7 @@ nav:
           - how-to/perspectives.md
           - how-to/hooks.md
           - how-to/testing.md
+          - how-to/replay.md
       - Connect existing systems:
           - how-to/services.md
           - how-to/other-languages.md

@@ -2,6 +2,8 @@
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -10,7 +12,8 @@ from uuid_utils.compat import uuid7
 from deadletters.common.failures.failure import Failure
 from queues.conf import conf, get_json_encoder
 from queues.core.calling import call
-from queues.core.exceptions import QueuesError
+from queues.core.exceptions import CannotReplay as CannotReplay
+from queues.core.exceptions import NoHandler as NoHandler
 from queues.core.hooks import StoredBody, get_hook_type, parse_hook_message
 from queues.core.messages import Message, MessageMeta, stream_uuid
 from queues.core.outcomes import Cause, FailureReason
@@ -18,10 +21,7 @@ from queues.core.payloads import decode_payload, encode_payload
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.drainer import Report, drain_inline
-
-
-class NoHandler(QueuesError):
-    """No handler is registered for the type."""
+from queues.replay import load_replay
 
 
 def drain(source: str = INBOX) -> Report:
@@ -126,6 +126,34 @@ def run_hook(
     metadata = json.dumps({"headers": dict(headers or {})})
     body = StoredBody(event_data=encoded.json, metadata=metadata, envelope_raw=encoded.raw)
     return call(handler.function, parse_hook_message(message, read=lambda _: body, limits=limits))
+
+
+def replay(
+    path: str | Path, *, letter: str | UUID | None = None, payload: str | Path | None = None, allow_pickle: bool = False
+) -> object:
+    """Call the handler, projection or Celery task of an exported dead letter, and return its result.
+
+    Its exceptions propagate, with a note that lists the masked values. Unlike `dead_letters replay`, this leaves
+    database writes in place, for the test to check.
+
+    Args:
+        path: A JSON or JSON Lines export.
+        letter: The ID of the letter, if the file has several.
+        payload: A download of the unmasked payload, to use instead of the masked one.
+        allow_pickle: Unpickle that download, which can run any code.
+
+    Raises:
+        CannotReplay: A file is invalid, or the payload needs `allow_pickle`.
+        NoHandler: The project does not have the handler, projection or task.
+    """
+    loaded = load_replay(path, dead_letter_id=letter, payload_path=payload, allow_pickle=allow_pickle)
+    try:
+        return loaded.run()
+    except Exception as error:
+        with suppress(AttributeError):  # The exception may be frozen.
+            for sentence in loaded.describe_differences():
+                error.add_note(sentence)
+        raise
 
 
 def _build_message(

@@ -19,7 +19,7 @@ RUN_STATES = dict(RunState.choices)
 RUN_KINDS = {
     "manual": _("Manual"),
     "schedule": _("Scheduled"),
-    "replay": _("Replay on a new build"),
+    "replay": _("Retry on a new build"),
 }
 ITEM_STATES = dict(ItemState.choices)
 

@@ -99,7 +99,7 @@ class GroupTriageForm(TriageForm):
     )
     fixed_in_generation = LineField(
         label=_("Fixed in build"),
-        help_text=_("Required for the state “fixed”. Letters are replayed on this build."),
+        help_text=_("Required for the state “fixed”. Letters are retried on this build."),
         max_length=200,
     )
     operator_disposition = forms.TypedChoiceField(

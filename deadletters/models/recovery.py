@@ -110,7 +110,7 @@ class RunKind(models.TextChoices):
 
     MANUAL = "manual", gettext_lazy("Manual")
     SCHEDULE = "schedule", gettext_lazy("Scheduled")
-    REPLAY = "replay", gettext_lazy("Build replay")
+    REPLAY = "replay", gettext_lazy("Build retry")
 
 
 class RunState(models.TextChoices):

@@ -163,10 +163,14 @@ def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
 def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
     """Serialize a letter loaded by `detail.get_letter`."""
     contents, budget = mask_letter(letter), Budget()
+    sent_at, event_id, event_version = detail.get_delivery(letter)
     return {
         **_serialize_common(letter),
         "fingerprint_version": letter.error_fingerprint_version,
         "original_message_id": letter.original_id and str(letter.original_id),
+        "sent_at": format_time(sent_at),
+        "event_id": event_id and str(event_id),
+        "event_version": event_version,
         "error": contents.error,
         "warnings": [mask_text(warning) for warning in letter.get_warnings()],
         "detail": None if contents.detail.value is None else RawJSON(contents.detail.text),

@@ -23,6 +23,14 @@ class PayloadUnreadable(QueuesError):
         self.reason = reason
 
 
+class NoHandler(QueuesError):
+    """No handler is registered for the type."""
+
+
+class CannotReplay(QueuesError):
+    """An exported dead letter is invalid, or cannot be run."""
+
+
 class HandlerConflict(QueuesError):
     """Two functions are registered for the same message type or perspective."""
 

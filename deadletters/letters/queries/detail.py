@@ -1,7 +1,10 @@
 """Load one letter and its related records."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
 from uuid import UUID
 
 from django.db.models import Q
@@ -24,6 +27,8 @@ from deadletters.models import (
 from deadletters.parsing.error_lines import mask_error_line
 from deadletters.parsing.stack_traces import MAX_TEXT_LENGTH
 from queues.core.messages import as_uuid, stream_uuid
+from queues.core.sources import INBOX, PERSPECTIVES
+from queues.models import StoredEvent
 
 MAX_OCCURRENCES = 50
 MAX_NOTES = 100
@@ -54,6 +59,20 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if lock:
         letters = letters.select_for_update()
     return letters.get(pk=dead_letter_id)
+
+
+def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int | None]:
+    """Return when an inbox message or an event was stored, and an event's ID and version. Any may be unknown."""
+    row = DeadLetter.objects.filter(pk=letter.pk)
+    if letter.source_table == INBOX:
+        with suppress(ValueError):  # Any SQL client may have written the column.
+            received_at = row.values_list(KT("source_row__received_at"), flat=True).first()
+            return datetime.fromisoformat(received_at or ""), None, None
+    elif letter.source_table == PERSPECTIVES:
+        event_id: Any = as_uuid(row.values_list(KT("envelope__event_id"), flat=True).first())
+        events = StoredEvent.objects.filter(event_id=event_id).values_list("created_at", "event_id", "version")
+        return events.first() or (None, event_id, None)
+    return None, None, None
 
 
 def get_stream_name(letter: DeadLetter) -> str | None:

@@ -20,6 +20,7 @@ from deadletters.management.subcommands import (
     recount,
     recover,
     reindex,
+    replay,
     retention,
     run_scheduled,
     runs,
@@ -32,6 +33,7 @@ from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, U
 
 SUBCOMMAND_MODULES = (
     show,
+    replay,
     recover,
     runs,
     triage,

@@ -11,9 +11,12 @@ from deadletters.filters import LetterFilter
 from deadletters.filters.base import ListFilter
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.letters.actions import ACTIONS, get_buttons
+from deadletters.letters.masked import MaskedLetter
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.recovery.queries import runs
+from queues.core.sources import INBOX, PERSPECTIVES
+from queues.replay import PICKLE, is_task
 
 PLACEHOLDER = "…"
 """Marks a value that the user has to replace."""
@@ -67,6 +70,18 @@ def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
         if ACTIONS[name].is_permitted(request.user, letter) and ACTIONS[name].applies_to(letter):
             commands += action_commands
     return commands
+
+
+def for_replay(letter: DeadLetter, contents: MaskedLetter) -> str | None:
+    """Return the command that replays a letter's downloads, or None if it has no handler, projection or task."""
+    has_task = letter.origin is not None and is_task(contents.headers, contents.payload.value)
+    if letter.source_table not in (INBOX, PERSPECTIVES) and not has_task:
+        return None
+    properties = contents.metadata.get("properties")
+    content_type = properties and properties.get("content_type")
+    is_pickle = has_task and content_type is not None and content_type.value == PICKLE
+    payload = f"payload-{letter.pk}.bin" if is_pickle or contents.payload.is_hidden else None
+    return build_command("replay", f"dead-letter-{letter.pk}.json", payload=payload, allow_pickle=is_pickle, pdb=True)
 
 
 def for_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:

@@ -1,4 +1,4 @@
-"""`manage.py queues rebuild PERSPECTIVE`: replay the event store into a perspective."""
+"""`manage.py queues rebuild PERSPECTIVE`: apply the stored events to a perspective again."""
 
 import traceback
 from argparse import ArgumentParser

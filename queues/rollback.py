@@ -1,0 +1,69 @@
+"""Roll back everything that a block writes through Django's database connections."""
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transaction
+from django.db.backends.signals import connection_created
+
+_COMMIT = re.compile(r"\s*(COMMIT|END|ROLLBACK(?!\s+TO)|ABORT)\b", re.IGNORECASE)
+_SAVEPOINT = re.compile(r"\s*(SAVEPOINT|RELEASE|ROLLBACK\s+TO)\b", re.IGNORECASE)
+
+
+@contextmanager
+def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
+    """Run a block in one transaction for each database and thread, and commit none. `on_commit()` has no effect.
+
+    Args:
+        is_atomic: The block expects a transaction on the default database. Otherwise it expects autocommit mode, in
+            which it can continue after a failed query and use `atomic(durable=True)`.
+    """
+
+    def begin(connection: Any) -> Any:
+        expects_autocommit = not (is_atomic and connection.alias == DEFAULT_DB_ALIAS and connection in own)
+        atomic: Any = transaction.atomic(connection.alias)
+        atomic._from_testcase = expects_autocommit  # The only way to allow durable blocks inside.
+        atomic.__enter__()
+        depth = len(connection.savepoint_ids) if expects_autocommit else None
+        stack.enter_context(connection.execute_wrapper(partial(_execute, depth)))
+        return atomic
+
+    def on_connect(connection: Any, **_: Any) -> None:
+        if connections[connection.alias] is connection:
+            begin(connection)
+            stack.callback(connection.connection.close)  # Only its own thread could leave the atomic block.
+
+    own = connections.all()
+    with ExitStack() as stack:
+        for connection in own:
+            with suppress(OperationalError, ImproperlyConfigured):  # If it comes back, `on_connect` covers it.
+                stack.push(begin(connection))
+                stack.callback(transaction.set_rollback, True, connection.alias)
+        connection_created.connect(on_connect)
+        stack.callback(connection_created.disconnect, on_connect)
+        yield
+
+
+def check_deferred_constraints() -> None:
+    """Raise the error that committing this thread's PostgreSQL transactions would raise."""
+    for connection in connections.all(initialized_only=True):
+        if connection.vendor == "postgresql" and connection.in_atomic_block and not connection.closed_in_transaction:
+            connection.check_constraints()
+
+
+def _execute(depth: int | None, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
+    """Refuse to end the transaction. Unless there are savepoints beyond `depth`, let a query fail on its own."""
+    connection = context["connection"]
+    if _COMMIT.match(str(sql)):
+        raise transaction.TransactionManagementError("A replay cannot end its transaction.")
+    if depth is None or any(connection.savepoint_ids[depth:]) or _SAVEPOINT.match(str(sql)):
+        return execute(sql, params, many, context)
+    connection.needs_rollback = False
+    if connection.vendor != "postgresql":  # Other databases do not abort a transaction after an error.
+        return execute(sql, params, many, context)
+    with transaction.atomic(connection.alias):
+        return execute(sql, params, many, context)

@@ -1,0 +1,378 @@
+"""`dead_letters replay` and `queues.testing.replay` run the exports of real letters."""
+
+import io
+import json
+import os
+import shlex
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import UTC, datetime
+from decimal import Decimal
+from uuid import uuid4
+
+import pytest
+from asgiref.sync import sync_to_async
+from celery import current_app
+from celery.exceptions import Reject
+from django.contrib.auth.models import Group, User
+from django.db import IntegrityError, connection, connections, transaction
+from django.urls import reverse
+from kombu import compression, serialization
+
+from deadletters.common.failures.failure import attribution
+from deadletters.management.subcommands.replay import is_same_failure
+from deadletters.models import DeadLetter
+from queues import Terminal, append_event, handles, projects, send, testing
+from queues.core.redaction import MASK
+from queues.perspectives import subscribe
+from tests.support.connectors import configure_memory_connector
+from tests.support.factories import create_letter
+from tests.support.html import select
+from tests.support.shell import parse_json_lines, run
+
+pytestmark = pytest.mark.django_db
+
+SECRET = uuid4().hex
+RATES = {}
+CALLS = []
+
+
+@pytest.fixture(autouse=True)
+def _reset(tmp_path, monkeypatch):
+    RATES.clear()
+    CALLS.clear()
+    monkeypatch.chdir(tmp_path)
+
+
+def charge(currency):
+    Group.objects.create(name="written")
+    transaction.on_commit(lambda: CALLS.append("committed"))
+    return RATES[currency] * RATES["fee"]
+
+
+@pytest.fixture
+def export(page, tmp_path):
+    """Return a function that downloads a letter, and then deletes all letters."""
+
+    def download(letter=None, **changes):
+        letter = letter or DeadLetter.objects.get()
+        content = page.get(reverse("deadletters:letter_export", args=[letter.pk])).content
+        path = tmp_path / f"dead-letter-{letter.pk}.json"
+        path.write_bytes(json.dumps(json.loads(content) | changes, indent=2).encode() if changes else content)
+        DeadLetter.objects.all().delete()
+        return path
+
+    return download
+
+
+@pytest.fixture
+def replay_function(handlers, export):
+    """Return a function that replays a letter with the given handler."""
+
+    def replay(function, *args, **options):
+        handles("test.N", **options)(function)
+        return run("replay", export(create_letter(message_type="test.N")), *args)
+
+    return replay
+
+
+@pytest.mark.parametrize(("is_async", "atomic"), [(False, True), (True, True), (False, False)])
+def test_three_verdicts_leave_no_writes(handlers, export, django_capture_on_commit_callbacks, is_async, atomic):
+    def handle(message):
+        CALLS.append(message)
+        return charge(message.payload["currency"])
+
+    async def handle_async(message):
+        return await sync_to_async(handle)(message)
+
+    handles("test.N", atomic=atomic, max_attempts=1)(handle_async if is_async else handle)
+    payload = {"currency": "CHF", "total": Decimal("1.10"), "card": {"password": SECRET}}
+    send("test.N", payload, headers={"tenant": "a", "authorization": SECRET}, stream="order-1")
+    testing.drain()
+    Group.objects.filter(name="written").delete()
+    path = export()
+
+    with django_capture_on_commit_callbacks() as callbacks:
+        same = run("replay", path)
+        RATES["CHF"] = 2
+        different = run("replay", path)
+        RATES["fee"] = 3
+        fixed = run("replay", path, "--json")
+
+    assert (same.code, same.out) == (1, "Failed in the same way: KeyError: 'CHF'\n")
+    assert (different.code, different.out.splitlines()[0]) == (3, "Failed differently: KeyError: 'fee'")
+    masked = ["/payload/card/password", "/metadata/headers/authorization"]
+    assert parse_json_lines(fixed) == [{"verdict": "succeeded", "error": None, "masked": masked, "warnings": []}]
+    assert (fixed.code, callbacks, Group.objects.filter(name="written").exists()) == (0, [], False)
+    assert all(pointer in same.err for pointer in masked)
+    original, replayed = CALLS[:2]
+    assert (replayed.id, replayed.meta) == (original.id, original.meta._replace(position=0))
+    assert replayed.payload == original.payload | {"card": {"password": MASK}}
+    assert replayed.headers["tenant"] == "a"
+
+    assert testing.replay(path) == 6
+    Group.objects.get(name="written").delete()
+    RATES.clear()
+    with pytest.raises(KeyError, match="/payload/card/password"):
+        testing.replay(path)
+
+
+def test_projection_receives_its_event_without_the_cursor(handlers, export):
+    @projects("totals", "test.Happened")
+    def apply(event):
+        CALLS.append(event)
+        if event.meta.version == 2 and not RATES:
+            raise Terminal("no")
+
+    subscribe()
+    events = [append_event("s", "test.Happened", {"n": n}) for n in range(3)]
+    testing.drain("wh_perspective_events")
+    path = export()
+
+    assert run("replay", path).code == 1
+    RATES["CHF"] = 2
+    assert run("replay", path).code == 0
+    event = CALLS[-1]
+    assert (event.id, event.meta.version, event.meta.stream, event.payload) == (events[1].event_id, 2, "s", {"n": 1})
+
+
+def test_debugger_sees_the_failing_frame_and_its_writes(replay_function, monkeypatch, capsys):
+    monkeypatch.setattr("sys.stdin", io.StringIO("p currency, Group.objects.filter(name='written').count()\nq\n"))
+
+    assert replay_function(lambda message: charge("CHF"), "--pdb").code == 3
+    assert "('CHF', 1)" in capsys.readouterr().out
+
+
+def use_autocommit(message):
+    with transaction.atomic(durable=True):
+        Group.objects.create(name="written")
+    with suppress(IntegrityError):
+        Group.objects.create(name="written")
+    assert Group.objects.filter(name="written").count() == 1
+
+
+def write_in_thread(message):
+    def write():
+        with transaction.atomic():
+            Group.objects.create(name="written")
+        Group.objects.create(name="written too")
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(write).result()
+
+
+def commit(message):
+    Group.objects.create(name="written")
+    connection.cursor().execute("commit")
+
+
+def violate_deferred_constraint(message):
+    User.groups.through.objects.create(user_id=0, group_id=0)
+
+
+def exit_after_write(message):
+    Group.objects.create(name="written")
+    raise SystemExit(0)
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(
+    ("function", "options", "output"),
+    [
+        (use_autocommit, {"atomic": False}, "Succeeded"),
+        (use_autocommit, {}, "durable"),
+        (write_in_thread, {"atomic": False}, "Succeeded"),
+        (commit, {"atomic": False}, "TransactionManagementError"),
+        (violate_deferred_constraint, {}, "IntegrityError"),
+        (exit_after_write, {}, "SystemExit"),
+        (lambda message: threading.Event().wait(0.002), {"time_limit": 0.001}, "TimeLimitExceeded"),
+    ],
+)
+def test_nothing_is_committed(replay_function, function, options, output):
+    assert output in replay_function(function, **options).out
+    assert not connection.in_atomic_block
+    assert not Group.objects.filter(name__startswith="written").exists()
+
+
+def test_other_databases_are_rolled_back_and_may_be_down(replay_function, monkeypatch, tmp_path):
+    sqlite = {**connection.settings_dict, "ENGINE": "django.db.backends.sqlite3", "OPTIONS": {}}
+    for alias, name in (("other", tmp_path / "db"), ("down", tmp_path / "missing" / "db")):
+        connections[alias] = connections.__class__({"default": sqlite | {"NAME": name}})["default"]
+        connections[alias].alias = alias
+    other = connections["other"]
+    other.cursor().execute("CREATE TABLE t (n int)")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(connections, "all", lambda **_: [connections[alias] for alias in ("default", "down", "other")])
+        result = replay_function(lambda message: other.cursor().execute("INSERT INTO t VALUES (1)"))
+
+    assert (result.code, other.cursor().execute("SELECT n FROM t").fetchall()) == (0, [])
+    other.close()
+    del connections["other"], connections["down"]
+
+
+@pytest.fixture
+def task_letter(settings):
+    """Return a function that registers a task and imports its failed message, as Celery would have encoded it."""
+    name = f"test.charge_{uuid4().hex[:8]}"
+
+    def create(function, args, *, protocol=2, serializer="json", compress=None, retries=3, **options):
+        current_app.task(name=name, bind=True, shared=False, **options)(function)
+        build = current_app.amqp.as_task_v2 if protocol == 2 else current_app.amqp.as_task_v1
+        headers, _, body, _ = build("task-1", name, args, {"currency": "CHF"}, retries=retries)
+        content_type, encoding, data = serialization.dumps(body, serializer)
+        data = data.encode() if isinstance(data, str) else data
+        if compress:
+            data, headers["compression"] = compression.compress(data, compress)
+        with pytest.raises(KeyError) as raised, transaction.atomic():
+            charge("CHF")
+        return configure_memory_connector(settings).add(
+            type=name,
+            body=data,
+            headers={key: value for key, value in headers.items() if not key.endswith("repr")} | {"tenant": "a"},
+            properties={"content_type": content_type, "content_encoding": encoding},
+            failure=attribution(raised.value),
+        )
+
+    yield create
+    current_app.tasks.pop(name, None)
+
+
+def plain_task(self, *args, currency):
+    CALLS.append((self.request.id, self.request.retries, self.request.headers, args))
+    return charge(currency)
+
+
+def retrying_task(self, *args, currency):
+    try:
+        return plain_task(self, *args, currency=currency)
+    except KeyError as error:
+        raise self.retry(exc=error) from error
+
+
+def rejecting_task(self, *args, currency):
+    raise Reject("no")
+
+
+@pytest.mark.parametrize(
+    ("function", "options"),
+    [
+        (plain_task, {}),
+        (plain_task, {"protocol": 1}),
+        (plain_task, {"compress": "gzip"}),
+        (plain_task, {"autoretry_for": [KeyError], "max_retries": None}),
+        (retrying_task, {}),
+        (retrying_task, {"retries": 0}),
+    ],
+)
+def test_task_runs_once_with_its_request(task_letter, export, function, options):
+    args = (Decimal("1.10"), datetime(2026, 1, 2, tzinfo=UTC))
+    path = export(task_letter(function, args, **options))
+
+    assert run("replay", path).code == 1
+    assert [("task-1", options.get("retries", 3), {"tenant": "a"}, args)] == CALLS
+    RATES.update(CHF=2, fee=3)
+    assert run("replay", path).code == 0
+    assert testing.replay(path) == 6
+
+
+def test_rejected_task_is_a_failure(task_letter, export):
+    result = run("replay", export(task_letter(rejecting_task, ())))
+
+    assert (result.code, "Reject" in result.out) == (3, True)
+
+
+class MakesDirectory:
+    def __reduce__(self):
+        return os.mkdir, ("unpickled",)
+
+
+def test_pickle_needs_the_flag(task_letter, export, page, tmp_path):
+    letter = task_letter(plain_task, (MakesDirectory(),), serializer="pickle", compress="gzip")
+    (code,) = select(page.get(letter.get_absolute_url()), "#replay [data-copy]")
+    command = [arg for arg in shlex.split(code["data-copy"])[3:] if arg != "--pdb"]
+    payload = tmp_path / f"payload-{letter.pk}.bin"
+    payload.write_bytes(letter.envelope_raw)
+    path = export(letter)
+
+    for args in ([], ["--allow-pickle"], ["--payload", payload]):
+        result = run("replay", path, *args)
+        assert (result.code, "--allow-pickle" in result.err) == (2, True)
+    with pytest.raises(testing.CannotReplay):
+        testing.replay(path, payload=payload)
+    assert not (tmp_path / "unpickled").exists()
+    assert run(*command).code == 1
+    assert (tmp_path / "unpickled").exists()
+
+
+def test_unmasked_payload_replaces_the_masked_one(replay_function, tmp_path):
+    (tmp_path / "payload").write_text(json.dumps({"password": SECRET}))
+
+    assert replay_function(CALLS.append, "--payload", "payload").code == 0
+    assert CALLS[0].payload == {"password": SECRET}
+
+
+def test_letter_is_chosen_from_a_list_export(handlers, page, tmp_path):
+    handles("test.N")(lambda message: CALLS.append(message.id))
+    letters = [create_letter(message_type="test.N") for _ in range(2)]
+    before = list(DeadLetter.objects.values())
+    response = page.get(reverse("deadletters:letter_list_export", args=["jsonl"]))
+    (tmp_path / "list").write_bytes(b"".join(response.streaming_content))
+
+    assert run("replay", "list").code == run("replay", "list", "--letter", uuid4()).code == 2
+    assert run("replay", "list", "--letter", letters[1].pk).code == 0
+    assert (CALLS, list(DeadLetter.objects.values())) == ([letters[1].source_id], before)
+
+
+def test_bad_export_gets_one_error(handlers, export, tmp_path):
+    handles("test.N")(CALLS.append)
+    text = export(create_letter(message_type="test.N")).read_bytes()
+    letter = json.loads(text)
+    changes = [
+        *({name: [1]} for name in ("type", "source", "attempts", "error", "message_id", "perspective", "sent_at")),
+        {"message_id": "x"},
+        {"type": "test.Missing"},
+        {"source": "outbox"},
+        {"source": "perspectives", "perspective": "missing"},
+        {"source": "celery", "payload": {"task": "test.missing", "id": "1"}},
+        {"source": "celery", "payload": {"task": "celery.accumulate", "id": "1", "kwargs": 1}},
+        {"payload": None, "payload_hidden": "It is too large."},
+    ]
+    contents = [b"", b"[]", b"{}", b"a,b\n1,2", b"\x80\x04\xff", b"[" * 100_000, text[:-20], text + b"x"]
+    for content in [*contents, *(json.dumps(letter | change).encode() for change in changes)]:
+        (tmp_path / "bad").write_bytes(content)
+        result = run("replay", "bad")
+        assert (result.code, result.out, len(result.err.splitlines())) == (2, "", 1), content[:2000]
+    assert run("replay", "missing").code == run("replay", ".").code == 2
+    assert not CALLS
+
+    (tmp_path / "edited").write_text(json.dumps(letter, indent=2), encoding="utf-16")
+    assert run("replay", "edited").code == 0
+
+
+def trace(summary, path="/app/tasks.py", function="charge"):
+    return f'{summary}\nTraceback (most recent call last):\n  File "{path}", line 1, in {function}\n{summary}'
+
+
+@pytest.mark.parametrize(
+    ("error", "original", "is_same"),
+    [
+        (trace("OSError: at 10:01", "/home/ann/shop/tasks.py"), trace("OSError: at 23:59"), True),
+        (trace(f"ValueError: bad pin {MASK}"), trace("ValueError: bad pin abc"), True),
+        (trace("KeyError: 'a'"), "KeyError: 'a'", True),
+        (trace("KeyError: 'a'", function="refund"), trace("KeyError: 'a'"), False),
+        (trace("ValueError: a"), trace("TypeError: a"), False),
+        (trace("ValueError: a b"), trace("ValueError: a"), False),
+        (trace("ValueError"), "", False),
+    ],
+)
+def test_comparison_of_failures(error, original, is_same):
+    assert is_same_failure(error, original) is is_same
+
+
+def test_page_offers_a_replay_only_for_letters_with_code(page, settings):
+    foreign = configure_memory_connector(settings).add()
+    letters = [create_letter(), create_letter(source_table="wh_outbox"), foreign]
+
+    assert [len(select(page.get(each.get_absolute_url()), "#replay a[download]")) for each in letters] == [1, 0, 0]
