@@ -81,6 +81,7 @@ nav:
           - how-to/sign-in.md
           - how-to/workers.md
           - how-to/alerts.md
+          - how-to/links.md
           - how-to/metrics.md
           - how-to/api.md
           - how-to/retention.md

@@ -20,6 +20,7 @@ from deadletters.alerts.channels import is_valid_url
 from deadletters.conf import conf
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
+from deadletters.core import links
 from deadletters.parsing.decoders import check_decoders
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
@@ -56,6 +57,13 @@ def check_alert_channels(**_: Any) -> list[CheckMessage]:
         for name, url in conf().alert_channels.items()
         if not is_valid_url(url)
     ]
+
+
+@register()
+def check_links(**_: Any) -> list[CheckMessage]:
+    """Check the URL templates. While one is invalid, pages show none of these links."""
+    hint = "Correct it in the DEADLETTERS setting, or in the file that DEADLETTERS_CONFIG names."
+    return [checks.Error(problem, hint=hint, id="deadletters.E007") for problem in links.find_problems()]
 
 
 @register(deploy=True)

@@ -48,6 +48,12 @@ class Conf:
     decoders: Sequence[Mapping[str, str]] = ()
     """`{"decoder": dotted path}` with `content_type`, `source` or `type` patterns, and optionally a `version`."""
 
+    links: Sequence[Mapping[str, str]] = ()
+    """URL templates for "code", "compare" and "issue", by source. `core.links` validates this and `subject_links`."""
+
+    subject_links: Mapping[str, str] = field(default_factory=dict)
+    """URL templates of the application's own pages, by subject type."""
+
     observation_seconds: float = 120
     """How long a run waits for redelivered canaries to fail again, if their consumer does not confirm them."""
 

@@ -28,6 +28,9 @@ QUEUES = {
     "WAKEUP_DEBOUNCE_MS": 0,  # Debouncing would carry state between tests.
 }
 
+# Tests configure their own links.
+DEADLETTERS = {**standalone.DEADLETTERS, "LINKS": [], "SUBJECT_LINKS": {}}
+
 # WhiteNoise warns if this directory does not exist.
 STATIC_ROOT = JOURNAL_DIR
 

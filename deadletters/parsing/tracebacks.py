@@ -11,7 +11,13 @@ from enum import StrEnum
 from itertools import groupby
 
 _GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
-_FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line \d+')
+_FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line (?P<line>\d+)')
+# Node's "at f (/a.js:1:2)", .NET's "at F() in /a.cs:line 1", Ruby's "from /a.rb:1:in" and Go's "/a.go:1".
+_OTHER_FRAME = re.compile(
+    r"\s*(?:at (?:.*\) in |.*\(|async )?|from )?(?:file://)?(?P<file>(?:[A-Za-z]:)?[^\s():]+):(?:line )?(?P<line>\d+)"
+)
+_OTHER_LIBRARY_PATH = re.compile(r"[\\/](?:node_modules|vendor|gems|pkg[\\/]mod)[\\/]")
+_MAX_FRAME_LENGTH = 1_000
 _LIBRARY_PATH = re.compile(
     r"site-packages|dist-packages|[\\/]lib\d*[\\/]python\d|^<"
     r"|[\\/]queues[\\/](?:drainer[\\/]|perspectives\.py|core[\\/]calling\.py)"
@@ -108,6 +114,21 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     return chain
 
 
+def parse_application_frame(text: str, in_app_paths: Sequence[str] = ()) -> tuple[str, str] | None:
+    """Return the file and the line number if a line of a stack trace names a frame that is not in a library."""
+    if len(text) > _MAX_FRAME_LENGTH:
+        return None
+    if not (frame := _FRAME.match(_GROUP_MARGIN.sub("", text))):
+        frame = _OTHER_FRAME.match(text)
+        if not frame or _OTHER_LIBRARY_PATH.search(frame["file"]):
+            return None
+    return (frame["file"], frame["line"]) if _is_in_app(frame["file"], in_app_paths) else None
+
+
+def _is_in_app(file: str, in_app_paths: Sequence[str]) -> bool:
+    return file.startswith(tuple(in_app_paths)) or not _LIBRARY_PATH.search(file)
+
+
 def _parse_separator(line: str) -> Relation | None:
     return Relation.MEMBER if _GROUP_MEMBER.match(line.strip()) else _SEPARATORS.get(line.strip())
 
@@ -144,7 +165,7 @@ def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[t
     for line in lines:
         content = _GROUP_MARGIN.sub("", line)
         if frame := _FRAME.match(content):
-            in_app = frame["file"].startswith(tuple(in_app_paths)) or not _LIBRARY_PATH.search(frame["file"])
+            in_app = _is_in_app(frame["file"], in_app_paths)
             blocks.append((PartKind.IN_APP if in_app else PartKind.LIBRARY, [line]))
         elif (
             blocks and blocks[-1][0] in _FRAME_KINDS and (content.startswith("    ") or _REPEATED_FRAME.match(content))

@@ -1,4 +1,4 @@
-"""Read connectors, subject rules, decoders and sign-in rules from the TOML file that DEADLETTERS_CONFIG names."""
+"""Read connectors, rules, decoders and links from the TOML file that DEADLETTERS_CONFIG names."""
 
 import re
 import tomllib
@@ -8,6 +8,7 @@ from typing import Any
 from deadletters.standalone.environment import env
 
 VARIABLE = "DEADLETTERS_CONFIG"
+KEYS = {"connectors", "subject_rules", "decoders", "links", "subject_links", "observation_seconds", "sign_in"}
 MAX_IDLE_MINUTES = 365 * 24 * 60
 
 _REFERENCE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)\}")
@@ -25,7 +26,7 @@ def read_config_file() -> dict[str, Any]:
         config = _expand(tomllib.loads(Path(path).read_text(encoding="utf-8")))
     except (OSError, ValueError) as error:
         raise SystemExit(f"{VARIABLE}: cannot read {path}: {error}") from None
-    if unknown := config.keys() - {"connectors", "subject_rules", "decoders", "observation_seconds", "sign_in"}:
+    if unknown := config.keys() - KEYS:
         raise SystemExit(f"{VARIABLE}: unknown key {min(unknown)!r} in {path}.")
     connectors = config.get("connectors", {})
     if not isinstance(connectors, dict) or not all(isinstance(table, dict) for table in connectors.values()):

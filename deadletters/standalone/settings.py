@@ -234,6 +234,16 @@ DEADLETTERS: dict[str, Any] = {
     "PROXY_COUNT": env.number("DEADLETTERS_PROXY_COUNT", default=int(HTTPS), minimum=0, maximum=10),
     **_config_file,
 }
+if DEMO:
+    _repository = "https://git.example.com/shop"
+    _links = {
+        "root": str(BASE_DIR),
+        "code": _repository + "/blob/{build}/{path}#L{line}",
+        "compare": _repository + "/compare/{previous}...{build}",
+        "issue": _repository + "/issues/new?title={title}&body={body}",
+    }
+    DEADLETTERS.setdefault("LINKS", [_links])
+    DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     DEADLETTERS["CONNECTORS"] = {
         "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector"},

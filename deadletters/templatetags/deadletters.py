@@ -20,7 +20,7 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
-from deadletters.core import dates
+from deadletters.core import dates, links
 from deadletters.core.labels import (
     display_name,
     format_time_unit,
@@ -256,6 +256,12 @@ def subject_link(subject_type: str, subject_id: str) -> dict[str, str]:
     if masked_id == subject_id and len(subject_type) + len(subject_id) <= MAX_LINKED_SUBJECT_LENGTH:
         url = reverse("deadletters:subject_detail", query={"type": subject_type, "id": subject_id})
     return {"type": display_name(subject_type), "id": display_name(masked_id), "url": url}
+
+
+@register.inclusion_tag("deadletters/components/subject_page_link.html")
+def subject_page_link(subject_type: str, subject_id: str, css_class: str = "") -> dict[str, str]:
+    """Render a link to the application's own page for a subject, if `SUBJECT_LINKS` has its type."""
+    return {"url": links.get_subject_url(subject_type, subject_id), "type": subject_type, "css_class": css_class}
 
 
 @register.inclusion_tag("deadletters/components/web_link.html")

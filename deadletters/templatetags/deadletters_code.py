@@ -1,6 +1,9 @@
 """Filters that format and highlight masked tracebacks and JSON. The colours are in code.css."""
 
+import re
+
 from django import template
+from django.utils.html import escape
 from django.utils.safestring import SafeString, mark_safe
 from pygments import highlight
 from pygments.formatters.html import HtmlFormatter
@@ -9,13 +12,19 @@ from pygments.lexers.data import JsonLexer
 from pygments.lexers.python import PythonLexer
 from pygments.token import Comment, Name, Number, Text
 
+from deadletters.conf import conf
+from deadletters.core import links
+from deadletters.models import DeadLetter
 from deadletters.parsing import json_display
+from deadletters.parsing.tracebacks import parse_application_frame
 from queues.core.masking import MaskedJSON
 
 register = template.Library()
 register.filter(json_display.format_json)
 register.filter(json_display.format_pairs)
 register.filter("member", MaskedJSON.get)
+
+_INDENT = re.compile(r"^((?:<span[^>]*>)?)([\s|]*)")
 
 
 class FrameLexer(RegexLexer):
@@ -38,9 +47,19 @@ class FrameLexer(RegexLexer):
 
 
 @register.filter
-def highlight_frames(text: str) -> SafeString:
-    """Highlight the stack frames in an already masked text."""
-    return _highlight(text, FrameLexer(stripnl=False))
+def highlight_frames(text: str, letter: DeadLetter | None = None) -> SafeString:
+    """Highlight the stack frames in an already masked text. Given its letter, link them to the code of that build."""
+    html = _highlight(text, FrameLexer(stripnl=False))
+    if not letter or "code" not in (templates := links.get_templates(letter.source_table, letter.message_type)):
+        return html
+    lines = html.split("\n")  # Pygments closes its tags at the end of each line.
+    for index, line in enumerate(text.split("\n")[: len(lines)]):
+        frame = parse_application_frame(line, conf().in_app_paths)
+        if frame and (url := links.get_code_url(templates, letter.generation, *frame)):
+            tag, indent, rest = _INDENT.split(lines[index], maxsplit=1)[1:]
+            link = f'<a href="{escape(url)}" rel="noopener noreferrer" target="_blank">'
+            lines[index] = f"{indent}{link}{tag}{rest}</a>"
+    return mark_safe("\n".join(lines))  # noqa: S308 - the lines and the URLs are escaped
 
 
 @register.filter

@@ -65,11 +65,9 @@ def get_fingerprints(group: FailureGroup) -> Sequence[FingerprintKey]:
 def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
     """Return a partial, read-only copy of a letter that illustrates a group, or None if it has been purged."""
     letters = DeadLetter.objects.filter(pk__in=[letter_id])
-    row = letters.values_list("pk", "message_type", "cause", Left("error_text", MAX_ERROR_LENGTH)).first()
-    if row is None:
-        return None
-    letter_id, message_type, cause, error_text = row
-    return DeadLetter(dead_letter_id=letter_id, message_type=message_type, cause=cause, error_text=error_text)
+    fields = ("dead_letter_id", "source_table", "message_type", "generation", "cause")
+    row = letters.values(*fields, error=Left("error_text", MAX_ERROR_LENGTH)).first()
+    return DeadLetter(error_text=row["error"], **{name: row[name] for name in fields}) if row else None
 
 
 def get_notes(group: FailureGroup) -> Sequence[Note]:

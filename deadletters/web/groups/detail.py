@@ -14,10 +14,12 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_POST, require_safe
 
+from deadletters.conf import conf
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
 from deadletters.filters import AuditFilter, LetterFilter
+from deadletters.groups import links
 from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
 from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
@@ -204,6 +206,8 @@ def _render_page(
     # Past recoveries cover all sources, because a run is not counted by source.
     whole_group = recent.get_recent_letters(LetterFilter(group=str(group.pk))) if source else newest
     sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
+    sample = lookup.get_sample_letter(sample_id)
+    group_url = (conf().base_url or request.build_absolute_uri("/")).rstrip("/") + group.get_absolute_url()
     runs = list_group_runs(group.pk)
     recoveries = [
         recovery_history.PastRecovery(
@@ -215,7 +219,9 @@ def _render_page(
     context = {
         **header,
         **_get_notes_context(request, group),
-        "sample_letter": lookup.get_sample_letter(sample_id),
+        "sample_letter": sample,
+        "issue_url": sample and links.get_issue_url(group, sample, group_url),
+        "comparisons": links.list_comparisons(group, [source] if source else list(header["row"].all_sources.by_source)),
         "fingerprints": lookup.get_fingerprints(group),
         "spans": trends.GROUP_SPANS,
         "span": span,

@@ -28,6 +28,7 @@ from deadletters.core import permissions
 from deadletters.filters.selection import Letters
 from deadletters.models import AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryRun
 from deadletters.recovery import services
+from deadletters.standalone import settings as standalone_settings
 from deadletters.web import overview
 from deadletters.web.operations import messages
 from queues.core.sources import OUTBOX
@@ -165,6 +166,8 @@ def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplo
             BASE_URL="https://shop.example",
             METRICS_TOKEN=METRICS_TOKEN,
             DECODERS=planting.DECODERS,
+            LINKS=standalone_settings.DEADLETTERS["LINKS"],
+            SUBJECT_LINKS=standalone_settings.DEADLETTERS["SUBJECT_LINKS"],
         )
         for kind in AlertKind.values:
             AlertRule.objects.create(name=kind, kind=kind, channel="hook", threshold=1)

@@ -1,0 +1,131 @@
+"""Links to other sites, from the URL templates in the `LINKS` and `SUBJECT_LINKS` settings.
+
+A template is trusted, and the values that fill it are not. Each function returns "" if there is no safe link.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from fnmatch import fnmatchcase
+from urllib.parse import quote
+
+from deadletters.conf import conf
+from deadletters.models.activity import ERASED
+from queues.conf import UNVERSIONED
+from queues.core.redaction import MASK, mask_subject, mask_text
+from queues.models import Source
+
+MAX_URL_LENGTH = 4_000
+"""Half of what common servers accept, because a redirect to a sign-in page encodes the URL again."""
+
+_PLACEHOLDERS = {  # The required and the optional ones.
+    "code": (["path"], ["build", "line"]),
+    "compare": (["previous", "build"], []),
+    "issue": ([], ["title", "body"]),
+    "subject": (["id"], []),
+}
+_SOURCE_NAMES: dict[str, str] = {Source.INBOX: "inbox", Source.OUTBOX: "outbox", Source.PERSPECTIVE: "perspectives"}
+_KEYS = ("source", "type", "root", "code", "compare", "issue")
+_PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
+_ORIGIN = re.compile(r"https?://(?:[\w.-]+|\[[\da-f:]+\])(?::\d{1,5})?(?=[/?#]|\Z)", re.IGNORECASE)
+_UNESCAPED = re.compile(r"[{}\\\s\x00-\x1f]|%(?![\da-fA-F]{2})")
+_REPLACED_TEXT = (MASK, ERASED, "… (truncated, ", "… (cut, ")
+
+
+def find_problems() -> Iterator[str]:
+    """Yield a sentence for each invalid entry or template. It omits the URL, which may contain credentials."""
+    entries, subjects = conf().links, conf().subject_links
+    if not isinstance(entries, list | tuple):
+        yield "LINKS must be a list of dictionaries."
+        entries = []
+    for index, entry in enumerate(entries):
+        name = f"LINKS[{index}]"
+        if not (isinstance(entry, Mapping) and all(isinstance(value, str) and value for value in entry.values())):
+            yield f"{name} must be a dictionary of non-empty strings."
+        elif unknown := [key for key in entry if key not in _KEYS]:
+            yield f"{name} has the unknown key {unknown[0]!r}. Use {', '.join(_KEYS)}."
+        elif "code" in entry and "root" not in entry:
+            yield f'{name} needs "root", the directory of the repository in tracebacks, such as "/app".'
+        else:
+            for kind in _PLACEHOLDERS:
+                if kind in entry and (problem := _check_template(entry[kind], kind)):
+                    yield f"{name}[{kind!r}] {problem}."
+    if not isinstance(subjects, Mapping):
+        yield "SUBJECT_LINKS must be a dictionary of URL templates by subject type."
+        return
+    for subject_type, template in subjects.items():
+        if problem := _check_template(template, "subject"):
+            yield f"SUBJECT_LINKS[{subject_type!r}] {problem}."
+
+
+def _check_template(template: object, kind: str) -> str:
+    if not isinstance(template, str) or not _ORIGIN.match(template):
+        return "must start with http:// or https:// and a host without placeholders or credentials"
+    required, optional = _PLACEHOLDERS[kind]
+    names = _PLACEHOLDER.findall(template)
+    if unknown := [name for name in names if name not in required + optional]:
+        return f"has the unknown placeholder {{{unknown[0]}}}. Use {{{'}, {'.join(required + optional)}}}"
+    if missing := [name for name in required if name not in names]:
+        return f"must contain {{{missing[0]}}}"
+    if match := _UNESCAPED.search(_PLACEHOLDER.sub("_", template)):
+        return f"contains {match[0]!r}, which must be written as {quote(match[0])}"
+    if kind == "issue" and "{" in template.partition("?")[0]:
+        return "must have its placeholders in the query string"
+    if len(template) > MAX_URL_LENGTH // 4:
+        return f"must have at most {MAX_URL_LENGTH // 4:,} characters"
+    return ""
+
+
+def get_templates(source: str, message_type: str) -> Mapping[str, str]:
+    """Return the first entry of `LINKS` that matches a letter's `source_table` and type, or an empty one."""
+    if any(find_problems()):
+        return {}
+    names = (source, _SOURCE_NAMES.get(source, source))
+    for entry in conf().links:
+        is_source = any(fnmatchcase(name, entry.get("source", "*")) for name in names)
+        if is_source and fnmatchcase(message_type, entry.get("type", "*")):
+            return entry
+    return {}
+
+
+def get_code_url(templates: Mapping[str, str], build: str, file: str, line: str) -> str:
+    """Return the URL of a line in the repository, given a file's path in a masked traceback."""
+    if "code" not in templates:
+        return ""
+    root, segments = re.split(r"[/\\]", templates["root"].rstrip("/\\")), re.split(r"[/\\]", file)
+    path = segments[len(root) :]
+    if not (all(map(fnmatchcase, segments, root)) and all(path)):
+        return ""
+    return _fill(templates["code"], build=_clean_build(build), path="/".join(path), line=line)
+
+
+def get_compare_url(templates: Mapping[str, str], previous: str, build: str) -> str:
+    """Return the URL of the changes between two builds."""
+    return _fill(templates.get("compare", ""), previous=_clean_build(previous), build=_clean_build(build))
+
+
+def get_issue_url(templates: Mapping[str, str], title: str, body: str) -> str:
+    """Return the URL of the tracker's form for a new issue, given masked texts."""
+    return _fill(templates.get("issue", ""), title=title, body=body)
+
+
+def get_subject_url(subject_type: str, subject_id: str) -> str:
+    """Return the URL of the application's own page for a subject."""
+    if any(find_problems()) or subject_type not in conf().subject_links:
+        return ""
+    is_masked = mask_subject(subject_type, subject_id) != subject_id
+    return "" if is_masked else _fill(conf().subject_links[subject_type], id=subject_id)
+
+
+def _clean_build(build: str) -> str:
+    return "" if build == UNVERSIONED or len(build) > MAX_URL_LENGTH else mask_text(build)
+
+
+def _fill(template: str, **values: str) -> str:
+    """Replace the placeholders with percent-encoded values. Only `path` keeps its slashes."""
+    for name in set(_PLACEHOLDER.findall(template)) - {"title", "body"}:
+        value = values[name]
+        # Encoding does not help against "..": browsers resolve %2E%2E, and some servers decode %2F first.
+        if not value or {".", ".."} & set(re.split(r"[/\\]", value)) or any(text in value for text in _REPLACED_TEXT):
+            return ""
+    url = _PLACEHOLDER.sub(lambda match: quote(values[match[1]], safe="/" if match[1] == "path" else ""), template)
+    return url if len(url) <= MAX_URL_LENGTH else ""
