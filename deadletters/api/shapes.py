@@ -132,6 +132,7 @@ class Letter(BaseLetter):
     occurrences = Occurrence(many=True)
     notes = Note(many=True)
     metadata = JSONField(allow_null=True)
+    call = CharField(allow_null=True, help_text="A task as a call with named arguments. Long values are shortened.")
     payload_version = IntegerField()
     payload = JSONField(allow_null=True)
     payload_hidden = CharField(allow_null=True, help_text="Why all or part of the payload could not be processed.")

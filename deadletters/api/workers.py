@@ -148,6 +148,7 @@ class Record(bodies.Report):
     warnings = ListField(child=CharField(), required=False)
     worker = CharField(required=False)
     is_rejected = BooleanField(required=False)
+    parameters = CharField(required=False, help_text="The names of a task's positional arguments: `user, *rest`.")
     succeeded_at = serializers.DateTimeField(required=False)
     claim_id = UUIDField(required=False)
     recovery_id = UUIDField(required=False)

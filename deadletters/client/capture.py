@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from celery import Celery
+from celery.canvas import Signature
 from kombu.entity import Queue
 from kombu.exceptions import ContentDisallowed, SerializerNotInstalled
 from kombu.message import Message
@@ -29,6 +30,7 @@ from deadletters.client.messages import (
 )
 from deadletters.client.spool import Record, Spool
 from deadletters.common import typed_json
+from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.introspect import class_name, qualified_name
@@ -50,6 +52,7 @@ REPLACEMENT_WARNING = (
 _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
 """kombu adds these to the properties of each message that it receives."""
 _DECODED_BY_DASHBOARD = ("application/json", "application/x-msgpack")
+_MAX_SEARCHED_VALUES = 20_000
 _MISSING_CODE = re.compile(r"(No module named|Can't get attribute|module '[\w.]+' has no attribute) '[\w.]{1,200}'")
 """The errors of pickle for a class that has been moved or deleted."""
 
@@ -160,6 +163,7 @@ class Capture:
             "destination": names[0] if names else properties["exchange"],
             **encode_body(bytes(body)),
             **self._describe_payload(payload, message.content_type),
+            "parameters": _describe_parameters(app, task_name, payload),
             "headers": typed_json.encode(headers),
             "properties": typed_json.encode({name: value for name, value in properties.items() if value is not None}),
             "error": failure.text,
@@ -214,6 +218,25 @@ class Capture:
             )
         if names := ", ".join(sorted(self.tasks_with_own_strategy)):
             yield f"These tasks have their own Strategy, so their failures may not be captured: {names}."
+
+
+def _describe_parameters(app: Celery, task_name: str, payload: Any) -> str:
+    """Name the positional arguments of a task, and of the signatures in its body. See `common.calls`."""
+    own = describe_parameters(app.tasks[task_name].run) if task_name in app.tasks else ""
+    pending, linked = [payload], {}
+    for _ in range(_MAX_SEARCHED_VALUES):  # From the end, where the workflow is. A pickle can contain itself.
+        if not pending:
+            break
+        value = pending.pop()
+        # Any other class could run the application's code.
+        if type(value) is dict or issubclass(type(value), Signature):
+            name = dict.get(value, "task")
+            if value is not payload and type(name) is str and name in app.tasks and not name.startswith("celery."):
+                linked[name] = app.tasks[name]
+            value = list(dict.values(value))
+        if type(value) in (list, tuple) and len(pending) < _MAX_SEARCHED_VALUES:
+            pending += value[:_MAX_SEARCHED_VALUES]
+    return own + "".join(f"; {name}({describe_parameters(task.run)})" for name, task in linked.items())
 
 
 def describe_decode_error(error: Exception) -> Failure:

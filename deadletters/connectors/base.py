@@ -42,6 +42,7 @@ class ImportedMessage:
         headers: Values can be strings, bytes, numbers, booleans, None, datetimes, lists and dictionaries. Their types
             are preserved.
         properties: Any other values that redelivery needs. They are stored like headers.
+        parameters: The names of a task's positional arguments, such as "user, password, *rest". They are never sent.
         failure: The error, with any subjects and detail.
         failed_at: An aware datetime. Defaults to the time of the import.
         attempts: How many times the source tried the message, or 0 if that is unknown.
@@ -67,6 +68,7 @@ class ImportedMessage:
     is_rejected: bool = False
     headers: Mapping[str, Any] = field(default_factory=dict)
     properties: Mapping[str, Any] = field(default_factory=dict)
+    parameters: str = ""
     failure: Failure | None = None
     reason: int = FailureReason.BROKER_DEAD_LETTER
     failed_at: datetime | None = None

@@ -13,6 +13,7 @@ from uuid import UUID
 
 from deadletters.client.messages import ORIGINAL_PROPERTY
 from deadletters.common import typed_json
+from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import Failure
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import ImportedMessage, Receipt
@@ -124,6 +125,7 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
         identity=values.get("id") or record["record_id"],
         failure_id=record["record_id"],
         unrecoverable_reason="" if message["destination"] else "The worker did not report its destination.",
+        parameters=get_parameters(record),  # Invalid names are no reason to refuse a failure.
         headers=_decode_typed(values, "headers"),
         properties=properties,
         reason=values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN,

@@ -19,6 +19,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.client.messages import RECOVERED_TASK_HEADER
 from deadletters.common import typed_json
+from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.json_view import ViewLimits, build_view
@@ -445,6 +446,8 @@ class _Serializer:
                 worker_view = json.dumps(build_view(message.decoded, _REPORTED_LIMITS).value, ensure_ascii=False)
         headers = {key: value for key, value in message.headers.items() if key != TOKEN_HEADER}
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
+        if parameters := get_parameters({"parameters": message.parameters}):
+            metadata["parameters"] = parameters
         failure, fingerprint = self.prepare_failure(message)
         failure = add_subjects(
             failure,

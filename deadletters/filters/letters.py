@@ -139,10 +139,12 @@ class LetterFilter(TimeRangeFilter):
     payload: str = term(TextField(label=_("Payload"), help_text=_("Text in the payload"), min_length=3))
     attribute: str = term(
         PatternField(
-            r"!(payload|header)[.\[][^=]+|(payload|header)[.\[=].+",
+            r"!(payload|arguments|header)[.\[][^=]+|(payload|arguments|header)[.\[=].+",
             label=_("Attribute"),
             help_text=_("Field of the payload, such as payload.country=CH"),
-            error_messages={"invalid": _("Enter payload.field=value, header.name=value or !payload.field.")},
+            error_messages={
+                "invalid": _("Enter payload.field=value, arguments.name=value, header.name=value or !payload.field.")
+            },
         )
     )
     searchable: str = term(

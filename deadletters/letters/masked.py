@@ -15,6 +15,7 @@ from django.db.models import BinaryField, Case, Expression, F, Func, JSONField, 
 from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Coalesce, Left, Substr
 
+from deadletters.common.calls import MAX_PARAMETERS_LENGTH
 from deadletters.common.json_view import LIMIT_NOTICE
 from deadletters.models import DeadLetter
 from deadletters.parsing.decoders import decode_body, describe_decoders
@@ -22,7 +23,7 @@ from queues.core.exceptions import PayloadUnreadable
 from queues.core.masking import WALKER_VERSION, MaskedJSON, mask_json
 from queues.core.redaction import Budget, get_rules_version, mask_and_truncate
 
-VERSION = 2
+VERSION = 3
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
 
 MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
@@ -35,6 +36,8 @@ MAX_FIELD_LENGTH = 256 * 1024
 
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
 """The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
+PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
+"""The names of a task's positional arguments, with which its payload must be masked. See `common.calls`."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +55,13 @@ class MaskedLetter:
             message_type=letter.message_type,
             metadata=letter.metadata_start,
             worker_view=letter.worker_view,
+            parameters=self.parameters,
         )
+
+    @property
+    def parameters(self) -> str:
+        """The names of a task's positional arguments. They are not masked."""
+        return str(self._letter.parameters)
 
     @cached_property
     def metadata(self) -> MaskedJSON:
@@ -94,6 +103,7 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
     return letters.defer("envelope", "envelope_raw", "metadata", "failure_detail", "source_row").annotate(
         payload_start=select_payload(LETTER_PAYLOAD, max_length + 1),
         worker_view=worker_view,
+        parameters=PARAMETERS,
         metadata_start=select_json(F("metadata"), json_length),
         detail_start=select_json(F("failure_detail"), json_length),
     )
@@ -126,13 +136,13 @@ def mask_column(text: str | None) -> MaskedJSON:
 
 
 def mask_payload(
-    data: bytes, *, source: str, message_type: str, metadata: str, worker_view: str | None = None
+    data: bytes, *, source: str, message_type: str, metadata: str, worker_view: str | None = None, parameters: str = ""
 ) -> MaskedJSON:
-    """Mask the result of `select_payload`. The other arguments are for `decode_body`, in case it is not JSON."""
+    """Mask the result of `select_payload`. `parameters` is for `mask_json`, and the rest is for `decode_body`."""
     data, is_complete = bytes(data), len(data) <= MAX_PAYLOAD_BYTES
     with suppress(UnicodeDecodeError):
         text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
-        if not (document := mask_json(text, is_complete=is_complete)).is_hidden:
+        if not (document := mask_json(text, is_complete=is_complete, parameters=parameters)).is_hidden:
             return document
     if worker_view and not is_complete:
         data = b""
@@ -140,7 +150,7 @@ def mask_payload(
         text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
     except PayloadUnreadable as error:
         return MaskedJSON(None, error.reason)
-    document = replace(mask_json(text), is_decoded=True)
+    document = replace(mask_json(text, parameters=parameters), is_decoded=True)
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
         return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")
     return document

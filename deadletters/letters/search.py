@@ -23,6 +23,7 @@ from psycopg import errors
 from deadletters.common.text import escape_controls, make_storable
 from deadletters.letters import descriptions
 from deadletters.letters.masked import MAX_FIELD_LENGTH, get_view_version, mask_letter, with_contents
+from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, SubjectCount
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.parsing.attributes import ROOTS, extract_attributes
@@ -224,13 +225,15 @@ def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
     error, payload = view.error or "", view.payload
     lines = [mask_error_line(error), *mask_other_error_lines(error, MAX_INDEXED_LENGTH)]
     lines.append(mask_and_truncate(letter.message_type, MAX_INDEXED_LENGTH))
-    attributes = extract_attributes(payload, view.metadata)
+    attributes = extract_attributes(payload, view.metadata, view.parameters)
+    task = describe_task(letter.message_type, view)
+    texts = [payload.text, ", ".join(task.parts)] if task else [payload.text]
     return LetterSearchEntry(
         dead_letter_id=letter.pk,
         rules_version=get_view_version(),
         error_line=get_error_line(view.error),
         text=fold("\n".join(line[:MAX_INDEXED_LENGTH] for line in dict.fromkeys(lines))),
-        payload="" if payload.is_hidden else fold(payload.text),
+        payload="" if payload.is_hidden else fold("\n".join(texts)),
         hidden_reason=make_storable(payload.hidden_reason),
         attributes=sorted(attributes),
         is_incomplete=not attributes >= ROOTS,

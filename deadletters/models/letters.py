@@ -300,6 +300,13 @@ class DeadLetter(models.Model):
             return ""
         return self.origin.get("unrecoverable_reason") or gettext("Its source did not record a destination.")
 
+    @property
+    def worker_name(self) -> str:
+        """The Celery worker that reported the latest failure, or an empty string if none did. Not masked."""
+        origin = self.origin or {}
+        is_from_worker = origin.get("side") == "worker" or origin.get("label") == "Celery"  # Older letters lack a side.
+        return str(origin.get("worker", origin.get("imported_from", "") if is_from_worker else ""))
+
     def has_remote_source(self) -> bool:
         """Return True if the workers of its source claim its recoveries over HTTP."""
         return self.origin is not None and RemoteSource.objects.filter(name=self.source_table).exists()

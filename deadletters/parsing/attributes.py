@@ -1,15 +1,17 @@
 """Describe a message as a set of attributes, for comparing and filtering letters by their content.
 
 An attribute is a string such as `payload.address.country=CH`, `payload.items[].sku=A1` or `header.tenant=north`.
+The arguments of a task are also attributes by name, such as `arguments.order_id=42`.
 Attributes are taken from the masked message, so a secret can be neither reported nor guessed with a filter.
 """
 
 import json
 from collections.abc import Iterator
 
+from deadletters.common.calls import name_arguments
 from queues.core.json_text import dump_json
 from queues.core.masking import MaskedJSON
-from queues.core.redaction import MASK
+from queues.core.redaction import MASK, mask_text
 
 MAX_JSON_LENGTH = 16_000
 """Characters in the longest payload or set of headers that is examined."""
@@ -20,7 +22,7 @@ MISSING = "!"
 """The prefix that turns a field name into the attribute "does not have this field", as in `!payload.country`."""
 
 
-def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON) -> set[str]:
+def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON, parameters: str = "") -> set[str]:
     """Return the attributes of a message, including the bare name of every field that it has.
 
     A payload or a set of headers that is too long, or hidden in any part, is left out. The result includes those of the
@@ -31,11 +33,14 @@ def extract_attributes(payload: MaskedJSON, metadata: MaskedJSON) -> set[str]:
     for root, document, whole in (("payload", payload, payload), ("header", headers, metadata)):
         if not whole.hidden_reason and len(document.text) <= MAX_JSON_LENGTH:
             attributes.update(_flatten(root, document.value))
-    return attributes
+    if "payload" in attributes:
+        arguments = name_arguments(payload.value, parameters)
+        attributes.update(_flatten("arguments", {mask_text(name): value for name, value in arguments.items()}))
+    return attributes - {"arguments", "arguments={}"}
 
 
 def get_root(attribute: str) -> str:
-    """Return the one of the `ROOTS` with which `field`, `field=value` or `!field` starts."""
+    """Return the one of the `ROOTS` from which `field`, `field=value` or `!field` is read."""
     return "header" if attribute.removeprefix(MISSING).startswith("header") else "payload"
 
 

@@ -5,6 +5,8 @@ keys survive the round trip.
 
 An editor must learn nothing about a secret. So after an edit, the walker must again mask every value that was
 restored, and nothing that the editor enters is compared with those values.
+
+`parameters` names the positional arguments of a task. See `common.calls`.
 """
 
 import difflib
@@ -109,7 +111,7 @@ def dump_indented(value: Any) -> str:
     return dump_json(value, newline="\n")
 
 
-def mask_secrets(document: Any) -> tuple[Any, dict[int, Secret]]:
+def mask_secrets(document: Any, parameters: str = "") -> tuple[Any, dict[int, Secret]]:
     """Replace the secrets in a result of `parse` with numbered masks. Return it and the secrets by number."""
     secrets: dict[int, Secret] = {}
 
@@ -121,9 +123,9 @@ def mask_secrets(document: Any) -> tuple[Any, dict[int, Secret]]:
         secrets[number] = Secret(placeholder=placeholder, value=value, shown=shown, stand_in=stand_in, owner=owner)
         return placeholder
 
-    draft = _replace_masked(document, mask(document), number_mask)
+    draft = _replace_masked(document, mask(document, parameters), number_mask)
     for stand_in in (*_STAND_INS[1:], None) if secrets else ():
-        shown = list(_find_shown(draft, mask(_fill(draft, secrets, "stand_in")), secrets))
+        shown = list(_find_shown(draft, mask(_fill(draft, secrets, "stand_in"), parameters), secrets))
         if not shown:
             break
         for number, _path in shown:
@@ -131,7 +133,7 @@ def mask_secrets(document: Any) -> tuple[Any, dict[int, Secret]]:
     return draft, secrets
 
 
-def restore_secrets(document: Any, secrets: Mapping[int, Secret]) -> Any:
+def restore_secrets(document: Any, secrets: Mapping[int, Secret], parameters: str = "") -> Any:
     """Replace the numbered masks in an edited document with their original values.
 
     Store the result with its exact bytes if there are secrets. jsonb would sort a masked key among the editor's own.
@@ -144,12 +146,12 @@ def restore_secrets(document: Any, secrets: Mapping[int, Secret]) -> Any:
     if secrets:
         # Stand-ins are tried first, because a refusal that depended on the real value would describe that value.
         for candidate in (_fill(document, secrets, "stand_in"), restored):
-            for _number, path in _find_shown(document, mask(candidate), secrets):
+            for _number, path in _find_shown(document, mask(candidate, parameters), secrets):
                 raise _refuse("moved_mask", path)
     return restored
 
 
-def mask_new_secrets(document: Any) -> Any:
+def mask_new_secrets(document: Any, parameters: str = "") -> Any:
     """Mask the secrets that the user has entered, for a preview. Numbered masks are left unchanged."""
 
     def describe(value: Any, shown: str, _owner: int | None) -> str:
@@ -157,7 +159,7 @@ def mask_new_secrets(document: Any) -> Any:
             return value
         return _("%(mask)s (new)") % {"mask": MASK} if _is_masked_by_position(shown) else str(shown)
 
-    return _replace_masked(document, mask(document), describe)
+    return _replace_masked(document, mask(document, parameters), describe)
 
 
 def _replace_masked(

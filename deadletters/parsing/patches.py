@@ -2,8 +2,11 @@
 
 The patch only sees the masked payload, and the secrets are restored afterwards. No outcome can therefore depend on a
 masked value.
+
+In the payload of a task, a path can start with the name of an argument, as in /arguments/order_id.
 """
 
+from collections.abc import Mapping
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
@@ -13,9 +16,11 @@ from typing import Any
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 from jsonpatch import JsonPatch, JsonPatchException, JsonPatchTestFailed
-from jsonpointer import JsonPointer, JsonPointerException, resolve_pointer
+from jsonpointer import JsonPointer, JsonPointerException, resolve_pointer, set_pointer
 
+from deadletters.common.calls import read_arguments
 from deadletters.common.text import make_storable
+from deadletters.core.exceptions import field_error
 from deadletters.models.reasons import ItemReason
 from deadletters.parsing import editable_json
 from deadletters.parsing.editable_json import DiffLine
@@ -64,6 +69,7 @@ class PatchResult:
     before: Any
     after: Any
     has_secrets: bool
+    parameters: str
 
     @property
     def is_changed(self) -> bool:
@@ -74,7 +80,7 @@ class PatchResult:
         """Return the changed lines, with both old and new secrets masked."""
         before, after = (
             editable_json.strip_mask_numbers(editable_json.dump_indented(document))
-            for document in (self.before, editable_json.mask_new_secrets(self.after))
+            for document in (self.before, editable_json.mask_new_secrets(self.after, self.parameters))
         )
         return list(editable_json.diff_lines(before, after, context=2))
 
@@ -110,28 +116,52 @@ class Patch:
             lines.append(make_storable(mask_text(f"{operation['op']} {' → '.join(pointers)}")))
         return lines
 
-    def apply(self, payload: bytes) -> PatchResult:
+    def apply(self, payload: bytes, parameters: str = "") -> PatchResult:
         """Patch a JSON payload. Raises `PatchMismatch` unless every operation succeeds."""
         if len(payload) > MAX_PAYLOAD_BYTES or _is_too_large(payload.decode(errors="replace")):
             raise PatchMismatch(ItemReason.PATCH_TOO_LARGE)
         try:
-            before, secrets = editable_json.mask_secrets(editable_json.parse(payload.decode()))
+            before, secrets = editable_json.mask_secrets(editable_json.parse(payload.decode()), parameters)
         except (UnicodeDecodeError, ValidationError) as error:
             raise PatchMismatch(ItemReason.PATCH_NOT_JSON) from error
 
         try:
             document = _to_dicts(before)
             for number, operation in enumerate(self.operations, 1):
-                document = _apply_operation(document, number, operation)
+                document = _apply_operation(
+                    document, number, _locate_arguments(document, number, operation, parameters)
+                )
             after = editable_json.parse(dump_json(document))
         except (RecursionError, ValidationError) as error:  # Nested too deeply.
             raise PatchMismatch(ItemReason.PATCH_TOO_LARGE) from error
 
         try:
-            text = dump_json(editable_json.restore_secrets(after, secrets))
+            text = dump_json(editable_json.restore_secrets(after, secrets, parameters))
         except ValidationError as error:
             raise PatchMismatch(ItemReason.PATCH_EXPOSES_SECRET) from error
-        return PatchResult(text=text, before=before, after=after, has_secrets=bool(secrets))
+        return PatchResult(text=text, before=before, after=after, has_secrets=bool(secrets), parameters=parameters)
+
+
+def set_arguments(text: str, parameters: str, values: Mapping[str, str]) -> str:
+    """Return the draft of a task's payload with new values, each a JSON text, for the arguments with these names.
+
+    Raises:
+        ValidationError: For the field "payload". The draft is not a task, or lacks an argument, or a value is invalid.
+    """
+    try:
+        document = _to_dicts(editable_json.parse(text))
+        for name, value in values.items():
+            pointers = [each.pointer for each in read_arguments(document, parameters) or () if each.name == name]
+            if len(pointers) != 1:
+                raise field_error("payload", _("has no single argument named %(name)s") % {"name": mask_text(name)})
+            try:
+                set_pointer(document, pointers[0], _to_dicts(editable_json.parse(value)))
+            except ValidationError as error:
+                problem = _("needs a JSON value for %(name)s; put text in double quotes") % {"name": mask_text(name)}
+                raise field_error("payload", problem, code="invalid_json") from error
+    except PatchMismatch as error:
+        raise field_error("payload", _("has duplicate keys, so it cannot be edited by name")) from error
+    return editable_json.dump_indented(document)
 
 
 def _is_too_large(text: str) -> bool:
@@ -158,6 +188,26 @@ def _validate_operation(number: int, operation: Any) -> None:
             except (JsonPointerException, TypeError) as error:
                 message = _("“%(member)s” in operation %(number)s must be a JSON Pointer, such as /address/zip.")
                 raise _invalid(message % params) from error
+
+
+def _locate_arguments(document: Any, number: int, operation: dict[str, Any], parameters: str) -> dict[str, Any]:
+    """Replace the paths that start with /arguments/NAME. An argument that the call lacks is a keyword argument."""
+    arguments = read_arguments(document, parameters)
+    if arguments is None or (isinstance(document, dict) and "arguments" in document):
+        return operation
+    operation = dict(operation)
+    for member in {"from", "path"}.intersection(_REQUIRED_MEMBERS[operation["op"]]):
+        match JsonPointer(operation[member]).parts:
+            case ["arguments", name, *rest] if name and not name.startswith("*"):
+                keyword = JsonPointer.from_parts(["kwargs" if isinstance(document, dict) else "1", name]).path
+                pointer = next((argument.pointer for argument in arguments if argument.name == name), keyword)
+                if pointer != keyword and not rest:
+                    # Inserting or removing a positional argument would give the later ones other names.
+                    if operation["op"] in ("remove", "move") or (operation["op"], member) == ("copy", "path"):
+                        raise PatchMismatch(ItemReason.PATCH_PATH_MISSING, number=number)
+                    operation["op"] = "replace" if operation["op"] == "add" else operation["op"]
+                operation[member] = pointer + JsonPointer.from_parts(rest).path
+    return operation
 
 
 def _apply_operation(document: Any, number: int, operation: dict[str, Any]) -> Any:

@@ -68,9 +68,9 @@ def dry_run(run: RecoveryRun, patch: Patch) -> DryRun:
     changed = unchanged = 0
     skipped: Counter[str] = Counter()
     diffs: list[tuple[UUID, Sequence[DiffLine]]] = []
-    for letter, payload in payloads:
+    for letter, payload, parameters in payloads:
         try:
-            result, _encoded = _apply(patch, letter, payload)
+            result, _encoded = _apply(patch, letter, payload, parameters)
         except PatchMismatch as error:
             skipped[format_reason(ItemReason, error.reason, error.params)] += 1
         else:
@@ -158,7 +158,7 @@ def _edit_and_send(
     # after an outage was edited when it was first sent.
     if item.sent_at is None and (letter.cycle, letter.row_version) == (item.cycle, item.row_version):
         payload = versions.get_first_bytes(letter.pk, MAX_PAYLOAD_BYTES + 1)
-        result, encoded = _apply(patch, letter, payload)
+        result, encoded = _apply(patch, letter, payload, versions.get_parameters(letter.pk))
         if result.is_changed:
             actor, reason = Actor(name=run.patched_by), f"JSON Patch of recovery run {run.pk}"
             try:
@@ -174,12 +174,12 @@ def _edit_and_send(
     return sent
 
 
-def _apply(patch: Patch, letter: DeadLetter, payload: bytes) -> tuple[PatchResult, EncodedPayload]:
+def _apply(patch: Patch, letter: DeadLetter, payload: bytes, parameters: str) -> tuple[PatchResult, EncodedPayload]:
     if letter.source_table == Source.PERSPECTIVE:
         raise PatchMismatch(ItemReason.IMMUTABLE_EVENT)
     if letter.origin and letter.origin.get("is_read_only"):
         raise PatchMismatch(ItemReason.READ_ONLY_SOURCE)
-    result = patch.apply(payload)
+    result = patch.apply(payload, parameters)
     if letter.origin and result.is_changed:
         try:
             edit.check_task_edit(letter, dump_json(result.before), dump_json(result.after))

@@ -21,6 +21,7 @@ from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, r
 from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Note, Occurrence
 from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
@@ -164,6 +165,7 @@ def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
     """Serialize a letter loaded by `detail.get_letter`."""
     contents, budget = mask_letter(letter), Budget()
     sent_at, event_id, event_version = detail.get_delivery(letter)
+    task = describe_task(letter.message_type, contents)
     return {
         **_serialize_common(letter),
         "fingerprint_version": letter.error_fingerprint_version,
@@ -180,6 +182,7 @@ def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
         ],
         "occurrences": [_serialize_occurrence(occurrence, budget) for occurrence in detail.get_occurrences(letter)],
         "notes": [serialize_note(note) for note in detail.get_notes(letter)],
+        "call": task and task.call,
         "metadata": RawJSON(contents.metadata.text),
         "payload_version": letter.edited_version or 1,
         **_serialize_payload(contents.payload),

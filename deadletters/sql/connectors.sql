@@ -16,6 +16,22 @@ CREATE FUNCTION deadletters_set_decoded(p_envelope jsonb, p_decoded text) RETURN
     SELECT CASE WHEN p_decoded IS NULL THEN p_envelope ELSE p_envelope || jsonb_build_object('decoded', p_decoded) END
 $$;
 
+-- Returns {"parameters": ...} for a letter that has another report, or {} if the names of its arguments are unknown.
+--
+-- The first names stay, because those of a later build may not fit the body, and would then unmask it. A report of
+-- another type is that of a task's replacement.
+CREATE FUNCTION deadletters_merge_parameters(p_old jsonb, p_new jsonb, p_is_same_type boolean) RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT jsonb_strip_nulls(jsonb_build_object(
+               'parameters', coalesce(p_old -> 'parameters', CASE WHEN p_is_same_type THEN p_new -> 'parameters' END)))
+$$;
+
+-- Returns {"worker": ...} for the origin of a worker's report, or {} for any other origin.
+CREATE FUNCTION deadletters_get_worker(p_origin jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT jsonb_strip_nulls(jsonb_build_object(
+               'worker', CASE WHEN p_origin ->> 'side' = 'worker' THEN p_origin -> 'imported_from' END))
+$$;
+
 -- Returns the imported letters, of any source, whose messages have one of these ids or had it before an edit.
 --
 -- The lookups are written as in deadletters_find_letters, and for the same reason.
@@ -122,9 +138,10 @@ BEGIN
     ), reopened AS (
         UPDATE wh_dead_letters l
            SET envelope = deadletters_set_decoded(l.envelope, m.decoded),
-               metadata = CASE WHEN NOT m.keeps_message THEN m.metadata ELSE l.metadata END,
+               metadata = CASE WHEN NOT m.keeps_message THEN m.metadata ELSE l.metadata END
+                          || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
                origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
-                        || deadletters_merge_warnings(l.origin, m.origin)
+                        || deadletters_merge_warnings(l.origin, m.origin) || deadletters_get_worker(m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
                                 ELSE '{}' END,
                destination = CASE WHEN NOT m.keeps_message THEN coalesce(m.destination, l.destination)
@@ -174,12 +191,15 @@ DECLARE
 BEGIN
     UPDATE wh_dead_letters l
        SET origin = l.origin || jsonb_build_object('sightings', r.origin -> 'sightings')
-                    || deadletters_merge_warnings(l.origin, r.origin),
+                    || deadletters_merge_warnings(l.origin, r.origin) || deadletters_get_worker(r.origin),
+           metadata = l.metadata || deadletters_merge_parameters(l.metadata, r.metadata, l.message_type = r.message_type),
            envelope = deadletters_set_decoded(l.envelope, r.decoded),
-           -- Whoever is about to recover the letter must see a new warning first.
+           -- Whoever is about to recover the letter must see a new warning first. Names renumber an editor's masks.
            row_version = l.row_version + (NOT l.origin @> deadletters_merge_warnings('{}', r.origin)
+                                          OR (r.metadata ? 'parameters' AND NOT l.metadata ? 'parameters')
                                           OR deadletters_set_decoded(l.envelope, r.decoded) <> l.envelope)::integer
-      FROM jsonb_to_recordset(p_reports) AS r(dead_letter_id uuid, origin jsonb, decoded text)
+      FROM jsonb_to_recordset(p_reports) AS r(
+           dead_letter_id uuid, origin jsonb, decoded text, metadata jsonb, message_type text)
      WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id;
 
     WITH errors AS MATERIALIZED (

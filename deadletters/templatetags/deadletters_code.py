@@ -68,6 +68,12 @@ def highlight_json(text: str) -> SafeString:
     return _highlight(text, JsonLexer())
 
 
+@register.filter
+def highlight_python(text: str) -> SafeString:
+    """Highlight already masked Python code, which may be incomplete."""
+    return _highlight(text, PythonLexer())
+
+
 def _highlight(text: str, lexer: Lexer) -> SafeString:
     html = highlight(text, lexer, HtmlFormatter(nowrap=True, classprefix="token-"))
     return mark_safe(html.rstrip("\n"))  # noqa: S308 - Pygments escapes the text

@@ -8,12 +8,13 @@ limits are counts rather than seconds, so every process gets the same result.
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
 from typing import Any, Self
 
+from deadletters.common.calls import get_linked_parameters, name_positions
 from deadletters.common.text import make_storable
 from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json, join_pointer
 from queues.core.redaction import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
@@ -27,6 +28,7 @@ MAX_CHARACTERS = 1_000_000
 
 _MAX_DIGITS = 4_000
 """A longer number is hidden, because clients such as `json.loads` would reject the whole response."""
+_MAX_NAME_LENGTH = 100
 _MAX_ESCAPE_LEVELS = 10
 _DOCUMENT_COST = 4
 """Each attempt to read JSON inside a string counts as this many further values."""
@@ -110,13 +112,14 @@ class MaskedJSON:
         return visit(self.value, "")
 
 
-def mask_json(text: str, *, is_complete: bool = True, max_steps: int = MAX_STEPS) -> MaskedJSON:
+def mask_json(text: str, *, is_complete: bool = True, max_steps: int = MAX_STEPS, parameters: str = "") -> MaskedJSON:
     """Mask a JSON text of any size and depth. Any other text is hidden.
 
     Args:
         text: The text to mask.
         is_complete: False if `text` is only the beginning of the document.
         max_steps: The `Budget` that all its keys and values share.
+        parameters: If the text is the payload of a task, the names of its positional arguments. See `common.calls`.
     """
     reader = JSONReader(text, max_values=MAX_VALUES, is_complete=is_complete)
     value = reader.read()
@@ -125,16 +128,16 @@ def mask_json(text: str, *, is_complete: bool = True, max_steps: int = MAX_STEPS
     if isinstance(value, Gap):
         return MaskedJSON(None, _REASONS[value])
     walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES, budget=Budget(max_steps))
-    return MaskedJSON(walker.visit(value), _REASONS[reader.gap or walker.hidden_reason])
+    return MaskedJSON(walker.visit_payload(value, parameters), _REASONS[reader.gap or walker.hidden_reason])
 
 
-def mask(value: Any) -> Any:
+def mask(value: Any, parameters: str = "") -> Any:
     """Return a copy of a parsed value in which each secret is a `Masked` text. The caller limits the value's size.
 
     Objects become dicts with the same number and order of members. A key that would repeat an earlier one gets a
-    suffix such as " (2)". NUL and lone surrogates are escaped.
+    suffix such as " (2)". NUL and lone surrogates are escaped. For `parameters`, see `mask_json`.
     """
-    return _Walker(characters=sys.maxsize, values=sys.maxsize, budget=Budget()).visit(value)
+    return _Walker(characters=sys.maxsize, values=sys.maxsize, budget=Budget()).visit_payload(value, parameters)
 
 
 @dataclass(kw_only=True)
@@ -146,6 +149,8 @@ class _Walker:
         values: How many more values may be read from JSON inside strings.
         budget: How much more work the rules may do.
         masks: How many keys and values have been masked.
+        secret_arguments: By their `id()`, the `args` and `kwargs` of tasks, with the indexes or keys of their secrets.
+        linked_parameters: The parameters of the tasks whose signatures may be in the document.
     """
 
     characters: int
@@ -154,6 +159,42 @@ class _Walker:
     masks: int = 0
     escape_level: int = 0
     hidden_reason: Gap | None = None
+    secret_arguments: dict[int, tuple[Any, set[Any]]] = field(default_factory=dict)
+    linked_parameters: dict[str, str] = field(default_factory=dict)
+
+    def visit_payload(self, payload: Any, parameters: str) -> Any:
+        if parameters and isinstance(payload, Mapping | list | tuple):
+            self.linked_parameters = get_linked_parameters(parameters)
+            self.mark_arguments(_get_pairs(payload) or list(zip(("args", "kwargs"), payload, strict=False)), parameters)
+        return self.visit(payload)
+
+    def mark_arguments(self, call: Sequence[tuple[Any, Any]], parameters: str, skip: int = 0) -> None:
+        """Find the arguments that would be masked if they had all been passed by keyword.
+
+        Unlike `read_arguments`, this accepts a call that is truncated or has duplicate keys. The first `skip`
+        positional arguments are not in the call yet.
+        """
+        arguments = []
+        for member, part in call:
+            if member == "kwargs":
+                arguments += [(part, key, key, value) for key, value in _get_pairs(part)]
+            elif member == "args" and type(part) in (list, tuple):
+                names = name_positions(parameters, skip + len(part))[skip:]
+                arguments += [(part, index, names[index].lstrip("*"), value) for index, value in enumerate(part)]
+        # `visit_object` examines longer keys, within the limits of the document.
+        items = [(name, _unwrap(value)) for *_, name, value in arguments if 0 < len(str(name)) <= _MAX_NAME_LENGTH]
+        secret_names = find_secret_keys(items)
+        for part, key, name, _ in arguments:
+            if name in secret_names:
+                self.secret_arguments.setdefault(id(part), (part, set()))[1].add(key)
+
+    def mark_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
+        """If an object is the Celery signature of a task whose parameters are known, find its secret arguments."""
+        members = dict(pairs)
+        if isinstance(task := members.get("task"), str) and task in self.linked_parameters:
+            # Celery may prepend a result, or for an error callback the request, the exception and the traceback.
+            for skip in (0,) if members.get("immutable") is True else (0, 1, 3):
+                self.mark_arguments(pairs, self.linked_parameters[task], skip)
 
     def visit(self, value: Any, depth: int = 0, *, is_secret: bool = False) -> Any:
         if is_secret:
@@ -168,15 +209,18 @@ class _Walker:
             return self.visit_scalar(value, depth)
         if depth >= MAX_DEPTH:
             return self.hide(value, Gap.TOO_DEEP)
+        _, secrets = self.secret_arguments.get(id(value), (value, frozenset()))
         if isinstance(value, Mapping | JSONObject):
-            return self.visit_object(list(value.items()) if isinstance(value, Mapping) else value, depth + 1)
+            return self.visit_object(_get_pairs(value), depth + 1, secrets)
         items = [_unwrap(item) for item in value if item is not Gap.TOO_LARGE and item is not Gap.INVALID]
         return [
-            self.visit(item, depth + 1, is_secret=index < len(items) and is_secret_item(items, index))
+            self.visit(item, depth + 1, is_secret=index in secrets or is_secret_item(items, index))
             for index, item in enumerate(value)
         ]
 
-    def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int) -> dict[Any, Any]:
+    def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, secrets: Set[Any]) -> dict[Any, Any]:
+        if self.linked_parameters:
+            self.mark_signature(pairs)
         keys = [self.visit(key, depth) for key, _ in pairs]
         # The rules do not get a key that is too long to examine. Its value is masked instead.
         unread = {pair[0] for key, pair in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
@@ -184,7 +228,7 @@ class _Walker:
         # `JSONReader` and `to_json_safe` both put this key in the place of the members that they leave out.
         if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
             items += _UNREAD_SIBLINGS.items()
-        secret_keys = find_secret_keys(items) | _find_opaque_keys(items) | unread
+        secret_keys = find_secret_keys(items) | _find_opaque_keys(items) | unread | secrets
 
         result: dict[Any, Any] = {}
         repeats: Counter[Any] = Counter()
@@ -246,6 +290,11 @@ class _Walker:
 
 def _describe(reason: Gap) -> str:
     return f"{MASK} (hidden: {reason})"
+
+
+def _get_pairs(value: Any) -> Sequence[tuple[Any, Any]]:
+    """Return the members of an object. Any other value has none."""
+    return list(value.items()) if isinstance(value, Mapping) else value if isinstance(value, JSONObject) else ()
 
 
 def _unwrap(value: Any) -> Any:

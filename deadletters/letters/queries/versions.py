@@ -7,7 +7,7 @@ from uuid import UUID
 from django.db.models import QuerySet, TextField
 from django.db.models.functions import Cast
 
-from deadletters.letters.masked import LETTER_PAYLOAD, select_payload
+from deadletters.letters.masked import LETTER_PAYLOAD, PARAMETERS, select_payload
 from deadletters.models import DeadLetter, DeadLetterPayload
 
 MAX_LISTED = 50
@@ -36,14 +36,22 @@ def get_first_bytes(dead_letter_id: UUID, length: int, version: int | None = Non
     return bytes(_select(dead_letter_id, version).values_list(select_payload(LETTER_PAYLOAD, length), flat=True).get())
 
 
-def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes]]:
-    """Yield each letter that exists with the start of its payload. Only its source and origin are loaded."""
+def get_parameters(dead_letter_id: UUID) -> str:
+    """Return the names with which every version of a payload must be masked, or raise `DeadLetter.DoesNotExist`."""
+    return str(DeadLetter.objects.values_list(PARAMETERS, flat=True).get(pk=dead_letter_id))
+
+
+def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes, str]]:
+    """Yield each letter that exists with the start of its payload and `get_parameters`.
+
+    Only the letter's source and origin are loaded.
+    """
     payload = select_payload(LETTER_PAYLOAD, length)
-    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(payload=payload)
+    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(payload=payload, parameters=PARAMETERS)
     for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
         batch = letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY])
         for letter in batch.order_by("dead_lettered_at"):
-            yield letter, bytes(letter.payload)
+            yield letter, bytes(letter.payload), letter.parameters
 
 
 def _select(dead_letter_id: UUID, version: int | None) -> QuerySet[Any]:

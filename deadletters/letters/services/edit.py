@@ -48,12 +48,14 @@ class Draft:
         text: Indented JSON in which each secret is replaced by a numbered mask.
         is_json: False if the payload is not JSON. `text` is then empty, and must be replaced entirely.
         secrets: The original values by mask number. Never send these to the client.
+        parameters: The names of a task's positional arguments.
     """
 
     row_version: int
     text: str
     is_json: bool
     secrets: dict[int, Secret]
+    parameters: str
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,11 +77,12 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
     authorize_letter(user, EDIT.permission, dead_letter_id)
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
     row_version = DeadLetter.objects.values_list("row_version", flat=True).get(pk=dead_letter_id)
-    text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes)
+    parameters = versions.get_parameters(dead_letter_id)
+    text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes, parameters)
     # Our own handlers accept only JSON, so their other payloads can be replaced. Another system expects its format.
     if not is_json and (letter := get_letter(dead_letter_id)).origin and mask_letter(letter).payload.is_decoded:
         raise field_error("payload", _("cannot be edited: it is not JSON, and is only shown decoded"), code="decoded")
-    return Draft(row_version=row_version, text=text, is_json=is_json, secrets=secrets)
+    return Draft(row_version=row_version, text=text, is_json=is_json, secrets=secrets, parameters=parameters)
 
 
 def preview(
@@ -91,9 +94,9 @@ def preview(
         message = _("has more than %(limit)s values; edit it from the command line")
         raise field_error("payload", message % {"limit": f"{editable_json.MAX_VALUES:,}"}, code="too_large")
     value, _payload = _validate_edit(dead_letter_id, draft, text, row_version)
-    edited = editable_json.dump_indented(editable_json.mask_new_secrets(value))
+    edited = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
     try:
-        original = _load_masked(dead_letter_id, 1, max_bytes)[0]
+        original = _load_masked(dead_letter_id, 1, max_bytes, draft.parameters)[0]
     except DeadLetterPayload.DoesNotExist:
         from_original = _diff_versions(draft.text, edited)
     except ValidationError as error:
@@ -146,7 +149,8 @@ def compare(*, dead_letter_id: UUID, version: int, with_version: int, user: Any,
         ValidationError: A version is larger than `max_bytes`.
     """
     authorize(user, permissions.VIEW)
-    old, new = (_load_masked(dead_letter_id, number, max_bytes)[0] for number in (with_version, version))
+    parameters = versions.get_parameters(dead_letter_id)
+    old, new = (_load_masked(dead_letter_id, number, max_bytes, parameters)[0] for number in (with_version, version))
     return _diff_versions(old, new)
 
 
@@ -193,7 +197,9 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
         raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
 
 
-def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> tuple[str, dict[int, Secret], bool]:
+def _load_masked(
+    dead_letter_id: UUID, version: int | None, max_bytes: int, parameters: str
+) -> tuple[str, dict[int, Secret], bool]:
     """Return a payload's masked text, its secrets by mask number, and whether it is JSON. If not, the text is empty."""
     data = versions.get_first_bytes(dead_letter_id, max_bytes + 1, version)
     if len(data) > max_bytes:
@@ -203,7 +209,7 @@ def _load_masked(dead_letter_id: UUID, version: int | None, max_bytes: int) -> t
         document = editable_json.parse(data.decode())
     except (UnicodeDecodeError, ValidationError):
         return "", {}, False
-    value, secrets = editable_json.mask_secrets(document)
+    value, secrets = editable_json.mask_secrets(document, parameters)
     return editable_json.dump_indented(value), secrets, True
 
 
@@ -217,7 +223,7 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
 
     limits = conf().payload_limits()
     value = editable_json.parse(text, limits.max_depth)
-    unmasked = dump_json(editable_json.restore_secrets(value, draft.secrets))
+    unmasked = dump_json(editable_json.restore_secrets(value, draft.secrets, draft.parameters))
     # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
     if draft.is_json and editable_json.dump_indented(value) == draft.text:
         raise field_error("payload", _("is unchanged"), code="unchanged")

@@ -10,6 +10,7 @@ from deadletters.management.subcommands.base import SUCCESS, Context, UsageError
 from deadletters.management.subcommands.options import (
     add_comment_option,
 )
+from deadletters.parsing.patches import set_arguments
 
 
 def register(subparsers: Any) -> None:
@@ -19,6 +20,7 @@ def register(subparsers: Any) -> None:
     mode = parser.add_mutually_exclusive_group(required=True)
     mode.add_argument("--show", action="store_true", help="print the masked payload for editing")
     mode.add_argument("--file", help="file with the new payload, or - for standard input")
+    mode.add_argument("--set", action="append", metavar="NAME=JSON", help="change an argument of a task; repeatable")
     mode.add_argument("--restore", type=int, metavar="VERSION", help="restore an earlier version, byte for byte")
     parser.add_argument(
         "--row-version", type=int, help="fail unless the letter still has this row version, from --show --json"
@@ -29,7 +31,7 @@ def register(subparsers: Any) -> None:
 def handle_edit(context: Context) -> int:
     options = context.options
     if options.show and (options.row_version is not None or options.comment):
-        raise UsageError("--row-version and --comment require --file or --restore.")
+        raise UsageError("--row-version and --comment require --file, --set or --restore.")
     draft = get_draft(dead_letter_id=options.id, user=context.user)
     if options.show:
         result = {"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}
@@ -37,7 +39,12 @@ def handle_edit(context: Context) -> int:
         return SUCCESS
 
     row_version = draft.row_version if options.row_version is None else options.row_version
-    if options.restore is None:
+    if options.set:
+        text = set_arguments(draft.text, draft.parameters, dict(item.partition("=")[::2] for item in options.set))
+        version = edit_payload(
+            dead_letter_id=options.id, user=context.user, row_version=row_version, text=text, reason=options.comment
+        )
+    elif options.restore is None:
         version = edit_from_file(context, options.id, options.file, row_version)
     else:
         version = restore_payload(

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from django.db.models import F
 
-from deadletters.letters.masked import mask_column, mask_payload, select_json, select_payload
+from deadletters.letters.masked import PARAMETERS, mask_column, mask_payload, select_json, select_payload
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
 from queues.core.masking import MaskedJSON
@@ -43,9 +43,15 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
         bodies, type_field = StoredEvent.objects.filter(event_id=row.event_id), "event_type"
     else:
         bodies, type_field = rows.model.objects.filter(pk=message_id), "message_type"
-    columns = (type_field, "envelope_bytes", select_payload(F("event_data")), select_json(F("metadata")))
-    message_type, size, payload, metadata = bodies.values_list(*columns).first() or ("", None, None, "{}")
-    context = {"source": source, "message_type": message_type, "metadata": metadata}
+    columns = (type_field, "envelope_bytes", select_payload(F("event_data")), select_json(F("metadata")), PARAMETERS)
+    message_type, size, payload, metadata, parameters = bodies.values_list(*columns).first() or (
+        "",
+        None,
+        None,
+        "{}",
+        "",
+    )
+    context = {"source": source, "message_type": message_type, "metadata": metadata, "parameters": parameters}
     return MessageDetail(
         message=message,
         error=row.full_error,

@@ -20,10 +20,12 @@ from deadletters.core.digests import get_digest
 from deadletters.core.fields import ReasonField
 from deadletters.letters.actions import ACTIONS, Action
 from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.masked import mask_field
+from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries.detail import get_last_actor
+from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter
 from deadletters.parsing.error_lines import get_error_line
+from deadletters.parsing.patches import set_arguments
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField
 from queues.core.redaction import mask_text
 
@@ -134,7 +136,10 @@ class TriageActionForm(LetterActionForm):
 
 
 class EditForm(SendingForm):
-    """Edits a payload in two steps. `previewed` is the digest of the text whose diff was shown."""
+    """Edits a payload in two steps. `previewed` is the digest of the text whose diff was shown.
+
+    A task also has a field for each named argument. If it is filled in, it replaces that value in the payload.
+    """
 
     action = ACTIONS["edit"]
 
@@ -148,17 +153,45 @@ class EditForm(SendingForm):
     reason = ReasonField(help_text=_("Required to save. Recorded with the new version and in the audit log."))
     previewed = forms.CharField(widget=forms.HiddenInput, required=False)
     version = forms.IntegerField(widget=forms.HiddenInput, required=False)
+    lacks_names = forms.BooleanField(widget=forms.HiddenInput, required=False)
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
-        self.initial["version"] = letter.edited_version or 1
+        contents = mask_letter(letter)
+        self.parameters = contents.parameters
+        self.initial.update(version=letter.edited_version or 1, lacks_names=not self.parameters)
+
+        task = describe_task(letter.message_type, contents)
+        self.argument_fields = {}
+        for name, value in task.arguments if task else ():
+            if name.isidentifier():
+                widget = forms.TextInput(attrs={"placeholder": value, "autocomplete": "off", "data-no-draft": True})
+                self.fields[f"argument_{name}"] = forms.CharField(label=name, required=False, widget=widget)
+                self.argument_fields[f"argument_{name}"] = name
+        self.order_fields(self.argument_fields)
+
+    def clean(self) -> dict[str, Any] | None:
+        data = self.cleaned_data
+        if self.has_new_names():
+            self.add_conflict()
+        values = {name: data[field] for field, name in self.argument_fields.items() if data.get(field)}
+        if values and "payload" in data:
+            try:
+                data["payload"] = set_arguments(data["payload"], self.parameters, values)
+            except ValidationError as error:
+                self.add_service_error(error)
+        return super().clean()
 
     def clean_payload(self) -> str:
         return str(self.cleaned_data["payload"]).replace("\r\n", "\n")
 
+    def has_new_names(self) -> bool:
+        """Return True if a worker has named the arguments meanwhile, which can change the numbers of the masks."""
+        return bool(self.cleaned_data.get("lacks_names") and self.parameters)
+
     def payload_has_changed(self) -> bool:
-        """Return True unless the stored payload is still the one that the user started to edit."""
-        return bool(self.cleaned_data.get("version") != self.initial["version"])
+        """Return True unless the stored payload is still the one that the user started to edit, with the same masks."""
+        return self.cleaned_data.get("version") != self.initial["version"] or self.has_new_names()
 
     def mark_previewed(self) -> bool:
         """Record that the submitted text's diff is being shown. Return True if it had been shown before."""

@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.audit.log import authorize
+from deadletters.common.calls import read_arguments
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.labels import display_name
@@ -27,6 +28,7 @@ from deadletters.letters.masked import MaskedLetter, mask_letter
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
 from deadletters.letters.services.edit import get_edit_restriction
+from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Occurrence
 from deadletters.parsing.error_lines import mask_error_line
 from deadletters.recovery.queries.next_retry import get_next_retry
@@ -146,8 +148,9 @@ def get_reveal_choices(contents: MaskedLetter, occurrences: Sequence[Occurrence]
     )
     # The latest occurrence repeats the letter's error, unless an earlier attempt reported another.
     numbers = [each.number for index, each in enumerate(occurrences) if index or each.last_reported_error]
+    names = {each.pointer: each.name for each in read_arguments(contents.payload.value, contents.parameters) or ()}
     return [
-        *((f"payload:{pointer}", display_name(pointer or "/")) for pointer in payload),
+        *((f"payload:{pointer}", display_name(names.get(pointer) or pointer or "/")) for pointer in payload),
         *((f"header:{pointer}", _("Header %(name)s") % {"name": display_name(pointer[1:])}) for pointer in headers),
         *([("error", _("The error"))] if MASK in (contents.error or "") else []),
         *((f"detail:{pointer}", _("Failure %(name)s") % {"name": display_name(pointer)}) for pointer in detail),
@@ -175,6 +178,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "headline": headline,
         "is_one_line_error": "\n" not in (letter.error_text or "").strip(),
         "contents": contents,
+        "task": describe_task(letter.message_type, contents),
         "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
         "next_retry": get_next_retry(letter, now=now),
         "stream": streams.get_stream_context(letter),

@@ -59,7 +59,8 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if form.has_conflict and form.payload_has_changed():
         # The numbered masks in the submitted text refer to the secrets of the earlier version.
         context["unsaved_text"] = request.POST.get("payload")
-        form.data = {**dict(form.data.items()), "payload": draft.text, "version": form.initial["version"]}
+        current = {name: form.initial[name] for name in ("payload", "version", "lacks_names")}
+        form.data = {**dict(form.data.items()), **current}
     if is_valid:
         text, step = form.cleaned_data["payload"], request.POST.get("step")
         if step == "recover":

@@ -55,6 +55,16 @@ def report(side, **fields):
 
 
 @ORDERS
+def test_workers_name_and_parameters_reach_the_letter(order):
+    for side in order:
+        report(side, imported_from=f"{side}-1", parameters="order_id" if side == "worker" else "")
+
+    letter = DeadLetter.objects.get()
+    assert json.loads(letter.metadata)["parameters"] == "order_id"
+    assert letter.worker_name == "worker-1"
+
+
+@ORDERS
 def test_workers_view_reaches_the_letter(order):
     for side in order:
         message = build_report(side, decoded=[[1]] if side == "worker" else None)

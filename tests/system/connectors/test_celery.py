@@ -145,6 +145,7 @@ def test_a_failed_task_is_captured_as_sent_and_its_recovery_resumes_the_chain(wo
         response = client.get(get_url(name, letter))
         assert response.status_code == 200
         assert b"hunter" not in response.getvalue()
+    assert json.loads(letter.metadata)["parameters"] == "order; record(value)"
 
     assert worker.recover(task_id, lea).recovery_status == RecoveryStatus.PENDING
     worker.fix()

@@ -1,0 +1,104 @@
+"""Read the arguments of a task by name, whether they were passed by position or by keyword.
+
+A message has no names for its positional arguments. The process that has the task's code describes them in a text such
+as "user, password, *rest", which is stored as `parameters` in the metadata, beside the headers. Any
+other tasks whose signatures are in the message follow, as in "order_id; shop.login(user, password)".
+"""
+
+import inspect
+import re
+import sys
+from collections.abc import Callable, Mapping
+from itertools import chain, islice, repeat
+from typing import Any, NamedTuple
+
+MAX_PARAMETERS_LENGTH = 5_000
+_MAX_NAME_LENGTH = 100
+_LINKED_TASK = re.compile(r"; ([\w.:/ -]{1,200})\(([^;()]*)\)")
+
+
+class Argument(NamedTuple):
+    """One argument of a call.
+
+    Attributes:
+        name: "" if it is unknown. Each argument that `*rest` collects has the name "*rest".
+        pointer: The JSON Pointer of the value in the payload.
+    """
+
+    name: str
+    pointer: str
+    value: Any
+
+
+def describe_parameters(function: Callable[..., Any], skip: int = 0) -> str:
+    """Return the names of a function's positional parameters after the first `skip`, or "" if they are unknown."""
+    options: dict[str, Any] = {}
+    if sys.version_info >= (3, 14):  # An annotation can name a class that only a type checker imports.
+        from annotationlib import Format
+
+        options["annotation_format"] = Format.FORWARDREF
+    try:
+        parameters = list(inspect.signature(function, **options).parameters.values())
+    except Exception:  # A callable object can run any code here.
+        return ""
+    prefixes = {"POSITIONAL_ONLY": "", "POSITIONAL_OR_KEYWORD": "", "VAR_POSITIONAL": "*"}
+    names = [prefixes[each.kind.name] + each.name for each in parameters[skip:] if each.kind.name in prefixes]
+    return get_parameters({"parameters": ", ".join(names)})
+
+
+def get_parameters(metadata: Mapping[str, Any]) -> str:
+    """Return the `parameters` in a message's metadata or a worker's record, with a gap for each invalid name."""
+    text = metadata.get("parameters")
+    if not isinstance(text, str):
+        return ""
+    own, *others = (", ".join(_split(names)).rstrip(", ") for names in (text, *get_linked_parameters(text).values()))
+    return own + "".join(f"; {task}({names})" for task, names in zip(get_linked_parameters(text), others, strict=True))
+
+
+def get_linked_parameters(parameters: str) -> dict[str, str]:
+    """Return the parameters of the other tasks in a message, by task name."""
+    return dict(_LINKED_TASK.findall(parameters[:MAX_PARAMETERS_LENGTH]))
+
+
+def name_positions(parameters: str, count: int) -> list[str]:
+    """Return the `Argument.name` of each of `count` positional arguments."""
+    names = _split(parameters)
+    return list(islice(chain(names, repeat(names[-1] if names[-1].startswith("*") else "")), count))
+
+
+def read_arguments(payload: Any, parameters: str) -> list[Argument] | None:
+    """Return the arguments in a parsed payload, or None if it is not a call.
+
+    A call is the body of a Celery task in protocol 2 or 1, or an object with `args` and `kwargs`.
+    """
+    match payload:
+        case [list(args), dict(kwargs), *_]:
+            args_key, kwargs_key = "0", "1"
+        case {"args": list(), "kwargs": dict()} | {"task": str(), "args": list()} | {"task": str(), "kwargs": dict()}:
+            args_key, kwargs_key = "args", "kwargs"
+            args = payload["args"] if isinstance(payload.get("args"), list) else []
+            kwargs = payload["kwargs"] if isinstance(payload.get("kwargs"), dict) else {}
+        case _:
+            return None
+    names = name_positions(parameters, len(args))
+    arguments = [Argument(names[index], f"/{args_key}/{index}", value) for index, value in enumerate(args)]
+    for name, value in kwargs.items():
+        arguments.append(Argument(name, f"/{kwargs_key}/{name.replace('~', '~0').replace('/', '~1')}", value))
+    return arguments
+
+
+def name_arguments(payload: Any, parameters: str) -> dict[str, Any]:
+    """Return the values of the arguments whose names are known. Those of `*rest` are a list under "rest"."""
+    values: dict[str, Any] = {}
+    collected: dict[str, list[Any]] = {}
+    for name, _pointer, value in read_arguments(payload, parameters) or ():
+        if name.startswith("*"):
+            collected.setdefault(name[1:], []).append(value)
+        elif name:
+            values.setdefault(name, value)
+    return collected | values
+
+
+def _split(parameters: str) -> list[str]:
+    names = (name.strip() for name in parameters[:MAX_PARAMETERS_LENGTH].partition(";")[0].split(","))
+    return [name if name.removeprefix("*").isidentifier() and len(name) <= _MAX_NAME_LENGTH else "" for name in names]

@@ -1,0 +1,178 @@
+"""A task is shown, masked, searched and edited as a call with named arguments."""
+
+import json
+from io import StringIO
+
+import pytest
+from django.core.management import CommandError, call_command
+
+from deadletters.letters.search import update_index
+from deadletters.letters.services import edit
+from deadletters.models import DeadLetter
+from deadletters.parsing.patches import Patch, PatchMismatch
+from queues.core.redaction import MASK
+from tests.support.connectors import configure_memory_connector, recover_and_drain
+from tests.support.factories import create_user
+from tests.support.html import get_form_data, get_invalid_fields, get_text, select
+from tests.support.letter_page import submit
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+SECRET = "hunter" + "2"
+ARGS = ["ann", SECRET, 42]
+HEADERS = {"task": "shop.login", "id": "1"}
+PARAMETERS = "user, password, order_id"
+CALL = f'shop.login(user="ann", password="{MASK}", order_id=42, remember=True)'
+FORMATS = {
+    "protocol 2": {},
+    "protocol 1": {"body": {**HEADERS, "args": ARGS, "kwargs": {"remember": True}}, "headers": {}},
+    "pickle": {"body": b"\x80\x04", "decoded": [ARGS, {"remember": True}, {}]},
+}
+
+
+@pytest.fixture
+def memory(settings):
+    connector = configure_memory_connector(settings)
+    connector.runs_in_consumers = True
+    return connector
+
+
+@pytest.fixture
+def lea(db):
+    return create_user("lea", "Leads")
+
+
+@pytest.fixture
+def lead(signed_in, lea):
+    return signed_in(lea)
+
+
+def add(memory, body=(ARGS, {"remember": True}, {}), **fields):
+    defaults = {"type": "shop.login", "identity": "1", "headers": HEADERS, "parameters": PARAMETERS}
+    return memory.add(body=body if isinstance(body, bytes) else json.dumps(body).encode(), **defaults | fields)
+
+
+def get_body(letter):
+    letter.refresh_from_db()
+    return json.loads(bytes(letter.envelope_raw))
+
+
+def run(*args):
+    output = StringIO()
+    call_command("dead_letters", *map(str, args), stdout=output, stderr=output)
+    return output.getvalue()
+
+
+@pytest.mark.parametrize("name", FORMATS)
+def test_call_is_shown_and_searched_with_its_secret_masked(memory, lead, name):
+    letter = add(memory, **FORMATS[name])
+    update_index()
+
+    def is_found(**params):
+        return str(letter.pk) in lead.get(get_url("letter_list"), params).text
+
+    page, export = (lead.get(get_url(view, letter)) for view in ("letter_detail", "letter_export"))
+    exported = export.getvalue().decode()
+    assert CALL in get_text(page, "#task")
+    assert json.loads(exported)["call"] == CALL
+    assert SECRET not in page.text + exported + run("show", letter.pk)
+    assert is_found(payload="order_id=42")
+    assert is_found(attribute="arguments.order_id=42")
+    assert not is_found(payload=SECRET)
+    assert not is_found(attribute=f"arguments.password={SECRET}")
+
+
+def test_page_shows_the_worker_and_the_workflow(memory, lead):
+    canvas = {"chain": [{"task": "shop.last"}, {"task": "<i>next"}], "errbacks": [{"task": "shop.alert"}]}
+    headers = {**HEADERS, "parent_id": "p-1", "root_id": "r-1", "group": "g-1", "group_index": 0}
+    letter = add(memory, [[], {}, canvas], headers=headers, imported_from="celery@one", attempts=4)
+
+    text = get_text(lead.get(get_url("letter_detail", letter)), "#task")
+
+    for expected in ("orders", "celery@one", "Retries 3", "p-1", "r-1", "g-1 (task 1)", "<i>next → shop.last", "alert"):
+        assert expected in text
+
+
+@pytest.mark.parametrize("body", [b"\x80\x04", [[1], {}, {"chain": 1, "chord": [{"task": []}]}], [1], {"args": 1}])
+def test_task_with_an_odd_body_is_shown(memory, lead, body):
+    letter = add(memory, body, parameters="", headers={**HEADERS, "retries": "x", "root_id": [1], "group_index": {}})
+
+    assert select(lead.get(get_url("letter_detail", letter)), "#task")
+
+
+def test_other_messages_are_not_shown_as_tasks(memory, lead):
+    letter = add(memory, [[1], {}, {}], headers={}, parameters="")
+
+    assert not select(lead.get(get_url("letter_detail", letter)), "#task")
+
+
+def test_argument_is_edited_by_name_and_the_names_are_not_sent(memory, lead, lea):
+    letter = add(memory)
+
+    refused = submit(lead, "payload_edit", letter, argument_user="bob", step="preview")
+    preview = submit(lead, "payload_edit", letter, argument_order_id="43", reason="x", step="preview")
+    lead.post(get_url("payload_edit", letter), get_form_data(preview, ".payload-editor") | {"step": "save"})
+
+    assert get_invalid_fields(refused)
+    assert SECRET not in refused.text + preview.text + lead.get(get_url("payload_version", letter, 1)).text
+    recover_and_drain(letter, lea)
+    (sent,) = memory.redelivered
+    assert json.loads(sent.body) == [["ann", SECRET, 43], {"remember": True}, {}]
+    assert "password" not in repr([sent.headers, sent.properties])
+
+
+def test_command_sets_arguments(memory):
+    letter = add(memory)
+
+    run("edit", letter.pk, "--set", 'user="bob"', "--set", "remember=null", "--comment", "x")
+
+    assert get_body(letter) == [["bob", SECRET, 42], {"remember": None}, {}]
+    for item in ("missing=1", "user", f'user="{MASK}#1"'):
+        with pytest.raises(CommandError):
+            run("edit", letter.pk, "--set", item, "--comment", "x")
+
+
+@pytest.mark.parametrize(
+    ("operation", "expected"),
+    [
+        ({"op": "replace", "path": "/arguments/order_id", "value": 1}, [["ann", SECRET, 1], {}]),
+        ({"op": "add", "path": "/arguments/user", "value": 1}, [[1, SECRET, 42], {}]),
+        ({"op": "copy", "from": "/arguments/user", "path": "/arguments/by"}, [ARGS, {"by": "ann"}]),
+        ({"op": "remove", "path": "/arguments/order_id"}, None),
+        ({"op": "remove", "path": "/0/0"}, None),  # The password would become the user.
+        ({"op": "test", "path": "/arguments/password", "value": SECRET}, None),
+    ],
+)
+def test_patch_finds_arguments_by_name(operation, expected):
+    patch, body = Patch(json.dumps([operation])), json.dumps([ARGS, {}, {}]).encode()
+
+    if expected:
+        result = patch.apply(body, PARAMETERS)
+        assert json.loads(result.text)[:2] == expected
+        assert SECRET not in repr(result.diff())
+    else:
+        with pytest.raises(PatchMismatch):
+            patch.apply(body, PARAMETERS)
+
+
+def test_letter_keeps_the_first_names_that_it_gets(memory, lead, lea):
+    letter = add(memory, parameters="", imported_from="old")
+    form = get_form_data(lead.get(get_url("payload_edit", letter)), ".payload-editor")
+    assert select(lead.get(get_url("letter_detail", letter)), "[data-unnamed]")
+
+    for number, parameters in enumerate([PARAMETERS, "", "a, b, c"]):
+        add(memory, parameters=parameters, failure_id=str(number), imported_from=f"worker-{number}")
+        assert SECRET not in edit.get_draft(dead_letter_id=letter.pk, user=lea).text
+
+    assert DeadLetter.objects.get().worker_name == "worker-2"
+    stale = lead.post(get_url("payload_edit", letter), form | {"step": "preview"})
+    assert SECRET not in get_form_data(stale, ".payload-editor")["payload"]
+
+
+def test_names_of_a_replacement_are_not_used(memory, lea):
+    letter = recover_and_drain(add(memory, parameters=""), lea)
+
+    memory.fail_again(memory.redelivered[0], type="shop.other", identity="1", parameters="x")
+
+    assert "parameters" not in json.loads(DeadLetter.objects.get(pk=letter.pk, occurrence_count=2).metadata)
