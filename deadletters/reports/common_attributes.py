@@ -191,7 +191,18 @@ def compare(
     # On a tie, a value says more than its field's presence, and a missing object more than its missing members.
     findings.sort(key=lambda row: (-row.effect, not row.value, len(row.field), row.attribute))
     shared.sort(key=lambda row: (-row.count, row.field == "build", row.attribute))
-    return findings, shared
+    return _prefer_arguments(findings), _prefer_arguments(shared)
+
+
+def _prefer_arguments(findings: list[Finding]) -> list[Finding]:
+    """Leave out the findings about a task's payload that repeat one about a named argument."""
+    named = {(row.value, row.count, row.baseline_count) for row in findings if row.field.startswith("arguments.")}
+    return [
+        row
+        for row in findings
+        if not row.field.startswith(("payload[]", "payload.args", "payload.kwargs"))
+        or (row.value, row.count, row.baseline_count) not in named
+    ]
 
 
 def _get_newest(querysets: Sequence[QuerySet[DeadLetter]]) -> list[tuple[UUID, str]]:

@@ -44,13 +44,8 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
     else:
         bodies, type_field = rows.model.objects.filter(pk=message_id), "message_type"
     columns = (type_field, "envelope_bytes", select_payload(F("event_data")), select_json(F("metadata")), PARAMETERS)
-    message_type, size, payload, metadata, parameters = bodies.values_list(*columns).first() or (
-        "",
-        None,
-        None,
-        "{}",
-        "",
-    )
+    body = bodies.values_list(*columns).first() or ("", None, None, "{}", "")
+    message_type, size, payload, metadata, parameters = body
     context = {"source": source, "message_type": message_type, "metadata": metadata, "parameters": parameters}
     return MessageDetail(
         message=message,

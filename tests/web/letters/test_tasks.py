@@ -10,11 +10,11 @@ from deadletters.letters.search import update_index
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
 from deadletters.parsing.patches import Patch, PatchMismatch
+from deadletters.reports.common_attributes import compare
 from queues.core.redaction import MASK
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, get_invalid_fields, get_text, select
-from tests.support.letter_page import submit
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -83,6 +83,14 @@ def test_call_is_shown_and_searched_with_its_secret_masked(memory, lead, name):
     assert not is_found(attribute=f"arguments.password={SECRET}")
 
 
+def test_common_argument_is_reported_once_by_its_name():
+    sample, baseline = ([{f"payload[][]={code}", f"arguments.currency={code}"}] * 20 for code in ("CHF", "EUR"))
+
+    findings, _shared = compare(sample, baseline, is_same_type=True)
+
+    assert [finding.attribute for finding in findings] == ["arguments.currency=CHF"]
+
+
 def test_page_shows_the_worker_and_the_workflow(memory, lead):
     canvas = {"chain": [{"task": "shop.last"}, {"task": "<i>next"}], "errbacks": [{"task": "shop.alert"}]}
     headers = {**HEADERS, "parent_id": "p-1", "root_id": "r-1", "group": "g-1", "group_index": 0}
@@ -110,9 +118,13 @@ def test_other_messages_are_not_shown_as_tasks(memory, lead):
 def test_argument_is_edited_by_name_and_the_names_are_not_sent(memory, lead, lea):
     letter = add(memory)
 
-    refused = submit(lead, "payload_edit", letter, argument_user="bob", step="preview")
-    preview = submit(lead, "payload_edit", letter, argument_order_id="43", reason="x", step="preview")
-    lead.post(get_url("payload_edit", letter), get_form_data(preview, ".payload-editor") | {"step": "save"})
+    def submit(page, **data):
+        return lead.post(get_url("payload_edit", letter), get_form_data(page, ".payload-editor") | data)
+
+    page = lead.get(get_url("payload_edit", letter))
+    refused = submit(page, argument_user="bob", step="preview")
+    preview = submit(page, argument_order_id="43", reason="x", step="preview")
+    submit(preview, step="save")
 
     assert get_invalid_fields(refused)
     assert SECRET not in refused.text + preview.text + lead.get(get_url("payload_version", letter, 1)).text
