@@ -49,7 +49,7 @@ def check_build_name(**_: Any) -> list[CheckMessage]:
         message = "The build is named after this host, so a new host looks like a deployment."
     else:
         return []
-    hint = 'Set QUEUES["GENERATION"] to a name that all workers of a release share, such as its Git revision.'
+    hint = 'Set QUEUES["GENERATION"] to a name that all workers of a build share, such as its Git revision.'
     return [checks.Warning(message, hint=hint, id="queues.W007")]
 
 

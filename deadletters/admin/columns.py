@@ -8,7 +8,8 @@ from django.template.loader import render_to_string
 from django.urls import NoReverseMatch, reverse
 
 from deadletters.common.text import truncate
-from deadletters.core.labels import get_label
+from deadletters.core.labels import get_label, get_reason_title
+from deadletters.core.reasons import get_source_reason
 from deadletters.filters import reason_name
 from deadletters.models import DeadLetter, FailureGroup
 from queues.admin.base import EMPTY, table
@@ -31,7 +32,14 @@ def admin_link(model_name: str, pk: UUID | int | None) -> str:
 
 @admin.display(description="failure reason")
 def reason_label(obj: Any) -> str:
+    if name := get_source_reason(obj):
+        return get_reason_title(name)
     return get_label(reason_name(obj.failure_reason))
+
+
+@admin.display(description="comment")
+def comment(obj: Any) -> str:
+    return mask_text(obj.reason)
 
 
 @admin.display(description="cause")

@@ -19,6 +19,7 @@ from deadletters.admin.columns import (
 from deadletters.admin.forms import build_triage_form
 from deadletters.core.labels import get_label
 from deadletters.core.permissions import VIEW
+from deadletters.core.reasons import SOURCE_REASONS, has_source_reason
 from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.actions import TRIAGE_ACTIONS
@@ -42,9 +43,12 @@ class ReasonFilter(admin.SimpleListFilter):
     parameter_name = "failure_reason"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
-        return [(str(reason.value), get_label(reason_name(reason))) for reason in FailureReason]
+        stored = [(str(reason.value), get_label(reason_name(reason))) for reason in FailureReason]
+        return stored + [(name, str(reason.label)) for name, reason in SOURCE_REASONS.items()]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        if (name := self.value() or "") in SOURCE_REASONS:
+            return queryset.filter(has_source_reason(name))
         allowed = {str(reason.value) for reason in FailureReason}
         return queryset.filter(failure_reason=self.value()) if self.value() in allowed else queryset
 
@@ -156,4 +160,4 @@ class DeadLetterAdmin(TriageAdmin):
     def payloads_table(self, letter: DeadLetter) -> str:
         columns = ("version", "edited_by", "at", "reason")
         rows = letter.payloads.order_by("version").values_list(*columns)[:MAX_RELATED_ROWS]
-        return table(("version", "edited by", "edited at", "reason"), list(rows))
+        return table(("version", "edited by", "edited at", "comment"), list(rows))

@@ -14,6 +14,7 @@ from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 
 from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
 from deadletters.core import permissions
 from deadletters.core.exceptions import add_service_error
@@ -100,7 +101,8 @@ class PolicyForm(OptimisticLockForm):
                 " types. The most specific policy applies: by message type, then source, then cause, then reason."
             ),
             "cause": "Why the message was dead-lettered. A manual policy can leave it empty to match any cause.",
-            "failure_reason": "Leave empty to match any reason.",
+            "failure_reason": "Leave empty to match any reason. A Celery task that raised an exception has"
+            " “max attempts exceeded”, and one that was interrupted, as by a time limit, has “lease expired”.",
             "is_automatic": "If unchecked, matching letters stay open until they are recovered manually.",
             "waits_for_canary": (
                 "Instead of a cooldown, try one letter of each group at a time, and recover the others when one"
@@ -165,7 +167,7 @@ class RecoveryPolicyAdmin(AuditedAdmin):
 
 class PauseForm(OptimisticLockForm):
     class Meta:
-        labels = {"kind": "Applies to", "value": "Type, perspective or destination"}
+        labels = {"kind": "Applies to", "value": "Type, perspective or destination", "reason": "Comment"}
         help_texts = {
             "value": "Leave empty to pause a whole source.",
             "until": "Leave empty to pause until this record is deleted.",
@@ -192,7 +194,7 @@ class SourcePauseAdmin(AuditedAdmin):
     immutable_fields = ("source", "kind", "value")
     automatic_fields = ("paused_by", "paused_at")
     ordering = ("-paused_at", "-id")
-    list_display = ("source", "kind", "value", "paused_by", "paused_at", "until", "reason")
+    list_display = ("source", "kind", "value", "paused_by", "paused_at", "until", comment)
 
     def get_sources(self, obj: SourcePause) -> list[str] | None:
         return pause_services.get_affected_sources(obj.source, obj.value.strip())
@@ -213,9 +215,10 @@ class SourcePauseAdmin(AuditedAdmin):
 class LegalHoldForm(OptimisticLockForm):
     """Places or lifts a legal hold."""
 
-    lift = forms.BooleanField(required=False, help_text="End the hold, so that its letters can be purged.")
+    lift = forms.BooleanField(required=False, help_text="End the legal hold, so that its letters can be purged.")
 
     class Meta:
+        labels = {"reason": "Comment"}
         help_texts = {
             "dead_letter_id": "Enter a letter ID, a group ID, or a subject type and ID.",
             "reason": "Why the letters must be retained.",
@@ -246,7 +249,7 @@ class LegalHoldAdmin(AuditedAdmin):
     immutable_fields = ("dead_letter_id", "group_id", "subject_type", "subject_id")
     automatic_fields = ("placed_by", "placed_at", "lifted_by", "lifted_at")
     ordering = ("-id",)
-    list_display = ("id", *immutable_fields, "reason", "placed_by", "placed_at", "lifted_at")
+    list_display = ("id", *immutable_fields, comment, "placed_by", "placed_at", "lifted_at")
 
     def get_sources(self, obj: LegalHold) -> list[str] | None:
         """A hold on a group or subject also covers the letters that any source adds to it later."""

@@ -61,13 +61,21 @@ class Body(serializers.Serializer):
         return super().to_internal_value(data)
 
 
-class ReasonBody(Body):
+class CommentBody(Body):
     reason = serializers.CharField(
-        required=False, allow_blank=True, max_length=MAX_REASON, help_text="A comment for the audit log."
+        required=False, allow_blank=True, max_length=MAX_REASON, help_text="Deprecated. The older name of `comment`."
+    )
+    comment = serializers.CharField(
+        source="reason", required=False, allow_blank=True, max_length=MAX_REASON, help_text="For the audit log."
     )
 
+    def to_internal_value(self, data: Any) -> Any:
+        if isinstance(data, Mapping) and data.keys() >= {"comment", "reason"}:
+            raise serializers.ValidationError({"reason": [_("This is the older name of “comment”. Give only one.")]})
+        return super().to_internal_value(data)
 
-class VersionedBody(ReasonBody):
+
+class VersionedBody(CommentBody):
     version = serializers.IntegerField(
         source="row_version", required=False, help_text="The answer is 409 if the record has another version."
     )
@@ -123,7 +131,7 @@ class NewSubjectNote(NewNote):
     id = serializers.CharField(max_length=MAX_NAME, trim_whitespace=False)
 
 
-class ErasureRequest(ReasonBody):
+class ErasureRequest(CommentBody):
     type = serializers.CharField(source="subject_type", max_length=MAX_NAME, trim_whitespace=False)
     id = serializers.CharField(source="subject_id", max_length=MAX_NAME, trim_whitespace=False)
     count = serializers.IntegerField(
@@ -132,7 +140,7 @@ class ErasureRequest(ReasonBody):
     unblock_streams = serializers.BooleanField(required=False, help_text="Also erase letters that block a stream.")
 
 
-class NewRun(ReasonBody):
+class NewRun(CommentBody):
     """Exactly one of `letters` and `filter` is required."""
 
     letters = serializers.ListField(

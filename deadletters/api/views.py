@@ -261,7 +261,7 @@ class RunStart(Endpoint):
 
 
 class RunPause(Endpoint):
-    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
+    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Pause a run. Letters in flight still complete."""
         run_services.pause(user=request.user, run_id=run_id, **data)
@@ -269,7 +269,7 @@ class RunPause(Endpoint):
 
 
 class RunResume(Endpoint):
-    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
+    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Resume a paused run."""
         run_services.resume(user=request.user, run_id=run_id, **data)
@@ -277,7 +277,7 @@ class RunResume(Endpoint):
 
 
 class RunEndWait(Endpoint):
-    @Operation(id="end_run_wait", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
+    @Operation(id="end_run_wait", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """End the wait in `waiting_for`. Letters without an outcome time out, and a late outcome still counts."""
         run_services.end_wait(user=request.user, run_id=run_id, **data)
@@ -285,7 +285,7 @@ class RunEndWait(Endpoint):
 
 
 class RunStop(Endpoint):
-    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.ReasonBody, response=shapes.RunStatus)
+    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Stop a run, or discard one that has not started. Unsent letters are skipped."""
         run_services.stop(user=request.user, run_id=run_id, **data)

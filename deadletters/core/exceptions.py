@@ -52,7 +52,7 @@ def field_error(field: str, problem: str, *, code: str = "invalid") -> Validatio
 
 def reason_required(purpose: str) -> ValidationError:
     """Build the error for a missing reason. `purpose` completes the sentence, for example "to purge letters"."""
-    message = _("Enter a reason %(purpose)s.") % {"purpose": purpose}
+    message = _("Enter a comment %(purpose)s.") % {"purpose": purpose}
     return ValidationError({"reason": ValidationError(message, code="required")})
 
 

@@ -8,7 +8,7 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext_lazy as _
 
 MAX_REASON = 500
-"""Maximum length of a reason, in characters."""
+"""Maximum length of a comment, in characters."""
 
 
 class LocalDateTimeField(forms.DateTimeField):
@@ -29,10 +29,10 @@ class LocalDateTimeField(forms.DateTimeField):
 
 
 class ReasonField(forms.CharField):
-    """The reason for an action, stored in the audit log. Optional by default."""
+    """A comment on an action, stored in the audit log. Optional by default."""
 
     def __init__(self, **kwargs: Any) -> None:
-        kwargs.setdefault("label", _("Reason"))
+        kwargs.setdefault("label", _("Comment"))
         kwargs.setdefault("help_text", _("Recorded in the audit log."))
         kwargs.setdefault("max_length", MAX_REASON)
         kwargs.setdefault("required", False)

@@ -7,6 +7,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, gettext_noop, ngettext
 
 from deadletters.common.text import escape_controls
+from deadletters.core.reasons import SOURCE_REASONS
 from deadletters.models import GroupState, ItemState, RecoveryOutcome, RunKind, RunState
 from queues.core.redaction import mask_and_truncate
 from queues.models import Source
@@ -90,7 +91,8 @@ _OTHER_CODES = {
     gettext_noop("state"),
     gettext_noop("until"),
     gettext_noop("value"),
-    gettext_noop("reason"),
+    gettext_noop("comment"),
+    gettext_noop("blocked by"),
     gettext_noop("owner"),
     gettext_noop("ticket"),
     gettext_noop("runbook"),
@@ -117,7 +119,6 @@ _OTHER_CODES = {
     gettext_noop("filter"),
     gettext_noop("format"),
     gettext_noop("groups"),
-    gettext_noop("held by"),
     gettext_noop("message id"),
     gettext_noop("not sent"),
     gettext_noop("note id"),
@@ -138,6 +139,9 @@ _OTHER_CODES = {
     gettext_noop("view"),
 }
 
+# Stored names whose words mean something else on the dashboard.
+_RENAMED = {"reason": "comment", "held_by": "blocked by"}
+
 MAX_NAME = 600
 """Characters shown of a message type, build, subject or similar name."""
 
@@ -153,13 +157,18 @@ def get_label(name: str) -> str:
     """Return the lower-case label for a code such as "lease_expired". Codes from other systems are not translated."""
     if name in _CHOICE_LABELS:
         return str(_CHOICE_LABELS[name]).lower()
-    label = name.replace("_", " ")
+    label = _RENAMED.get(name, name.replace("_", " "))
     return _(label) if label in _OTHER_CODES else label
 
 
 def get_title(name: str) -> str:
     """Return the label for a code, starting with a capital letter."""
     return capfirst(get_label(name.lower()))
+
+
+def get_reason_title(name: str) -> str:
+    """Return the label for a value of the `reason` filter."""
+    return str(SOURCE_REASONS[name].label) if name in SOURCE_REASONS else get_title(name)
 
 
 def format_time_unit(amount: int | str, unit: str) -> str:

@@ -38,7 +38,7 @@ KEPT_LETTERS = {
     "recovering": _("Letters that are being recovered. Erase again when the recovery has ended."),
     "legal_hold": _("Letters under a legal hold. Erase again when the hold has been lifted."),
     "blocks_stream": _("Letters that block a stream. Erase again and choose to unblock the streams."),
-    "purgeable": _("Letters that arrived or were released during the erasure. Erase again."),
+    "purgeable": _("Letters that arrived or became erasable during the erasure. Erase again."),
 }
 KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
     "other_letters": (_("Other letters that mention the ID without having the subject. Review them."), LETTER_TABLES),
@@ -118,7 +118,8 @@ class Report:
         return [(label, self.copies[name]) for name, label in COPY_LABELS.items() if name in self.copies]
 
     def as_json(self) -> dict[str, Any]:
-        return asdict(self)
+        report = asdict(self)
+        return report | {"kept": [{**kept, "explanation": kept["reason"]} for kept in report["kept"]]}
 
 
 def list_kept_letters(

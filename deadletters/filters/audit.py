@@ -25,7 +25,7 @@ TARGETS = {
 
 @dataclass(frozen=True, kw_only=True)
 class AuditFilter(TimeRangeFilter):
-    """Selects audit entries. `q` is the ID of any target, or text to find in the reason."""
+    """Selects audit entries. `q` is the ID of any target, or text to find in the comment."""
 
     after: NumberedCursor | None = None
     actor: str = term(TextField(label=_("User")))
@@ -35,7 +35,7 @@ class AuditFilter(TimeRangeFilter):
     group: str = term(IdField(label=_("Group")))
     run: str = term(IdField(label=_("Recovery run")))
     message: str = term(IdField(label=_("Message")))
-    q: str = term(TextField(label=_("Reason or ID")))
+    q: str = term(TextField(label=_("Comment or ID")))
 
     title = _("Audit log")
     unfiltered_title = _("Audit log")

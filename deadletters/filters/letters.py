@@ -12,7 +12,8 @@ from django.utils.functional import lazy
 from django.utils.text import capfirst
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.core.labels import get_label
+from deadletters.core.labels import get_label, get_reason_title
+from deadletters.core.reasons import SOURCE_REASONS
 from deadletters.filters.base import TimeRangeFilter, term
 from deadletters.filters.fields import (
     MAX_NAME,
@@ -34,7 +35,10 @@ STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4
 DISPOSITIONS = {"none": 0, "retry_now": 1, "hold": 2, "give_up": 3}
 SOURCES = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_perspective_events", "broker": "broker"}
 CAUSES = {cause.value: cause for cause in Cause}
-REASONS = {reason.name.lower(): int(reason) for reason in FailureReason}
+REASONS = {
+    **{reason.name.lower(): int(reason) for reason in FailureReason},
+    **{name: int(reason.stored) for name, reason in SOURCE_REASONS.items()},
+}
 
 OTHER_SOURCES = "other"
 """The `source` value that selects every source not in `SOURCES`. Other programs can store any source name."""
@@ -58,8 +62,11 @@ class CodeField(ChoiceField):
         super().__init__({code: capfirst(lazy(get_label, str)(code)) for code in codes}, **kwargs)
 
 
-class ReasonField(CodeField):
-    """A failure reason, written as `reason_name()` returns it."""
+class ReasonField(ChoiceField):
+    """A failure reason, written as `reason_name()` returns it, or a key of `SOURCE_REASONS`."""
+
+    def __init__(self, **kwargs: Any) -> None:
+        super().__init__({name: lazy(get_reason_title, str)(name) for name in REASONS}, **kwargs)
 
     def validate(self, value: str) -> None:
         is_unnamed_number = re.fullmatch(r"-?[0-9]{1,9}", value) and reason_name(int(value)) == value
@@ -111,7 +118,7 @@ class LetterFilter(TimeRangeFilter):
     disposition: str = term(CodeField(DISPOSITIONS, label=_("Decision"), help_text=_("Decision made by an operator")))
     owner: str = term(OwnerField(label=_("Owner"), help_text=_("Assigned user, or - for unassigned")))
     type: str = term(TextField(label=_("Type"), help_text=_("Message type"), max_length=MAX_NAME))
-    reason: str = term(ReasonField(REASONS, label=_("Reason"), help_text=_("Failure reason")))
+    reason: str = term(ReasonField(label=_("Reason"), help_text=_("Failure reason")))
     cause: str = term(CodeField(CAUSES, label=_("Cause"), help_text=_("Why the queue stopped retrying")))
     source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
     destination: str = term(TextField(label=_("Destination"), help_text=_("Outbox destination"), max_length=MAX_NAME))

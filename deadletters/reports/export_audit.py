@@ -74,6 +74,7 @@ def serialize_entry(entry: queries.AuditEntry) -> dict[str, Any]:
         "ip_address": action.ip_address,
         "token_id": action.token_id or None,
         "token_name": mask_text(action.token_name) or None,
+        "comment": mask_text(action.reason),  # `reason` is its older name.
     }
 
 

@@ -17,6 +17,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.core import permissions
+from deadletters.core.reasons import get_source_reason
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries import detail, listing
@@ -153,6 +154,7 @@ def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
         ],
         "more_subjects": letter.subject_count - len(letter.first_subjects),
         "has_exact_bytes": letter.has_exact_bytes,
+        "source_reason": get_source_reason(letter),
     }
     if not with_payload:
         return row
@@ -168,6 +170,7 @@ def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
     task = describe_task(letter.message_type, contents)
     return {
         **_serialize_common(letter),
+        "source_reason": get_source_reason(letter),
         "fingerprint_version": letter.error_fingerprint_version,
         "original_message_id": letter.original_id and str(letter.original_id),
         "sent_at": format_time(sent_at),

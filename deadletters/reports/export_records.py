@@ -60,7 +60,8 @@ def serialize_run(run: RecoveryRun, totals: Mapping[str, int]) -> dict[str, Any]
         "state": run.state,
         "scope": mask_text(run.scope_label),
         "by": run.actor,
-        "reason": mask_text(run.reason),
+        "comment": mask_text(run.reason),
+        "reason": mask_text(run.reason),  # The older name of `comment`.
         "letters": run.snapshot_size,
         "totals": dict(totals),
         "warnings": [mask_text(warning) for warning in run.warnings],

@@ -25,15 +25,18 @@ from deadletters.core.labels import (
     display_name,
     format_time_unit,
     get_label,
+    get_reason_title,
     get_title,
     letter_count,
     source_label,
 )
+from deadletters.core.reasons import get_source_reason, get_system
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.letters.actions import BULK_ACTIONS, Action
 from deadletters.letters.descriptions import described, group_title
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
+from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from queues.core.outcomes import FailureReason
 from queues.core.redaction import mask_and_truncate, mask_subject, mask_text
@@ -127,13 +130,19 @@ def _render_inline(component: str, **context: str) -> SafeString:
 
 @register.filter
 def failure_label(letter: DeadLetter) -> str:
-    """Return a short reason for a failure: the handler's classification, or else why the queue stopped retrying."""
+    """Return a short reason for a failure: the source's term, the handler's classification, or else the cause."""
+    if name := get_source_reason(letter):
+        return get_reason_title(name)
     if letter.failure_reason not in (FailureReason.NONE, FailureReason.UNKNOWN):
         return get_title(reason_name(letter.failure_reason))
     return str(_SHORT_CAUSE_LABELS.get(letter.cause or "", _("No reason recorded")))
 
 
 register.filter(described)
+register.filter("reason_title", get_reason_title)
+register.filter("source_reason", get_source_reason)
+register.filter("system", get_system)
+register.simple_tag(list_shown_queues, name="shown_queues")
 register.filter(display_name)
 register.filter(group_title)
 register.filter(letter_count)

@@ -28,7 +28,7 @@ _DELAY_REASONS = {
     "worker_lost": gettext_lazy("Retry after a lost worker"),
     "unconfirmed": gettext_lazy("Retry after an unconfirmed attempt"),
     "late": gettext_lazy("Retry after an expired lease"),
-    "released": gettext_lazy("Released without using an attempt"),
+    "released": gettext_lazy("Put back without using an attempt"),
 }
 
 

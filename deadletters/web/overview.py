@@ -16,12 +16,12 @@ from deadletters.groups.queries import trends
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter
 from deadletters.operations.queries import depth
+from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import overview as queries
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import check_source_param, get_source_filter
-from queues.core.sources import SOURCES
 
 
 class SectionDefinition(NamedTuple):
@@ -51,7 +51,8 @@ def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> 
 
 
 def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
-    return [row for row in depth.summarize_sources(now=now) if source in (None, row.source)]
+    shown = list_shown_queues()
+    return [row for row in depth.summarize_sources(now=now) if row.source in shown and source in (None, row.source)]
 
 
 SECTIONS = {
@@ -100,7 +101,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "now": now,
         "source": filters.source,
         "sources": load_section("sources", list_sources).value or [],
-        "has_queue": filters.source_table in (None, *SOURCES),
+        "has_queue": any(filters.source_table in (None, queue) for queue in list_shown_queues()),
     }
     return render(request, "deadletters/overview/overview.html", context)
 

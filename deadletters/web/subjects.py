@@ -183,6 +183,7 @@ def _get_context(
         "erase_url": _build_url("subject_erase", subject_type, subject_id) if can_erase else "",
         "by_status": by_status,
         "total": total,
+        "open_total": by_status.get(RecoveryStatus.PENDING, 0),
         "open_count": _count_permitted(request, permissions.TRIAGE, key, by_status).get(RecoveryStatus.PENDING, 0),
         "recoverable": counts.sum_statuses(_count_permitted(request, permissions.RECOVER, key, by_status)).recoverable,
         "summary": subject_detail.get_summary(subject_type, subject_id),

@@ -17,11 +17,11 @@ def test_popover_stays_open_with_errors_and_input(open_page, operator, settings,
 
     popover.locator("summary").click()
     popover.get_by_label("Owner").fill(" ")
-    popover.get_by_label("Reason").fill("night shift")
+    popover.get_by_label("Comment").fill("night shift")
     popover.locator("button").click()
 
     expect(popover.get_by_label("Owner")).to_have_attribute("aria-invalid", "true")
-    expect(popover.get_by_label("Reason")).to_have_value("night shift")
+    expect(popover.get_by_label("Comment")).to_have_value("night shift")
     box = popover.locator(".popover-body").bounding_box()
     assert 0 <= box["x"] < box["x"] + box["width"] <= width
     if javascript:

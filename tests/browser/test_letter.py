@@ -18,7 +18,7 @@ HOSTILE = '<img src=x onerror="document.title=\'owned\'"></pre><b hx-get="/accou
 
 
 def reveal(page, reason):
-    page.locator("#reveal").get_by_label("Reason").fill(reason)
+    page.locator("#reveal").get_by_label("Comment").fill(reason)
     page.get_by_role("button", name="Reveal", exact=True).click()
 
 
@@ -152,7 +152,7 @@ def test_stale_give_up_shows_the_changes_and_can_be_repeated(open_page, script):
     DeadLetter.objects.update(occurrence_count=2, error_text="KeyError: sku")
 
     page.locator("summary", has_text="Give up").click()
-    page.locator(".popover[open]").get_by_label("Reason").fill("cancelled")
+    page.locator(".popover[open]").get_by_label("Comment").fill("cancelled")
     page.get_by_role("button", name="Give up").click()
     expect(page.locator(".conflict")).to_contain_text("1 → 2")
     expect(page.locator(".letter-headline")).to_have_text("KeyError: sku")

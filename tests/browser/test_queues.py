@@ -42,7 +42,7 @@ def test_pause_form_stays_open_after_an_error(open_page):
     submit = page.get_by_role("button", name="Pause", exact=True)
 
     page.get_by_text("New pause").click()
-    page.get_by_label("Reason").fill("the bank is down")
+    page.get_by_label("Comment").fill("the bank is down")
     submit.click()
     expect(page.get_by_label("Name")).to_have_attribute("aria-invalid", "true")
     page.get_by_label("Name").fill("shop.Pack")
@@ -63,7 +63,7 @@ def test_message_is_stopped_run_and_dead_lettered(open_page):
     page.get_by_role("button", name="Run now").click()
     expect(page.locator("#state")).to_contain_text("Waiting")
     page.get_by_text("Dead-letter", exact=True).click()
-    page.get_by_role("textbox", name="Reason").fill("wrong tenant")
+    page.get_by_role("textbox", name="Comment").fill("wrong tenant")
     page.get_by_role("button", name="Dead-letter message").click()
 
     page.wait_for_url("**/letters/**")

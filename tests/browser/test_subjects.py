@@ -65,7 +65,7 @@ def test_erasure_continues_by_itself_until_it_has_finished(open_page, monkeypatc
     sign_in(page, "lea", "/subject/?type=order&id=42")
 
     page.get_by_role("link", name="Erase").click()
-    page.get_by_label("Reason").fill("request")
+    page.get_by_label("Comment").fill("request")
     assert find_accessibility_problems(page) == find_overflow(page) == []
     page.get_by_role("button", name="Erase subject").click()
 

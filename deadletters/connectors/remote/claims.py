@@ -159,7 +159,7 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     for delivery in _lease(accepted, uuid4(), uuid4()):
         row = delivery.row
         _, _, outcome, error = accepted[row.message_id]
-        failure = Failure(message=error or f'The worker reported "{outcome}" without a reason.')
+        failure = Failure(message=error or f'The worker reported "{outcome}" without an error.')
         if outcome == "published":
             results.append(Result(delivery, OutcomeKind.SUCCESS, row.attempts + 1))
         elif outcome == "unconfirmed":  # The next claim reopens the letter, unless a receipt arrives first.

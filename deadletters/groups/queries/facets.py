@@ -16,7 +16,8 @@ from django.core.exceptions import ValidationError
 
 from deadletters.core.db import fetch_all
 from deadletters.core.digests import get_sort_key, get_sort_salt
-from deadletters.core.labels import display_name
+from deadletters.core.labels import display_name, get_reason_title
+from deadletters.core.reasons import SOURCE_REASON_SQL
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter, reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.search import fold
@@ -97,17 +98,13 @@ class FacetPage(CursorPage[FacetCount]):
     is_late: bool = False
 
 
-# The indexed expression, its SQL type and its lowest value. The index is used only if the expression is compared.
-_INDEXED_FACETS = {
-    "type": (f"left(l.message_type, {TYPE_PREFIX})", "text", ""),
-    "reason": ("l.failure_reason", "int", -(2**31)),
-}
+# The index is used only if this expression is compared.
+_TYPE = f"left(l.message_type, {TYPE_PREFIX})"
 _SAMPLED_FACETS = {
     "destination": "destination",
     "stream": "stream_id",
     "build": "generation",
     "type": f"left(message_type, {MAX_TYPE_LENGTH})",
-    "reason": "failure_reason",
 }
 
 # A loose index scan: one lookup per distinct value.
@@ -130,7 +127,7 @@ SELECT v.value, newest.dead_lettered_at, newest.message_type
 
 _COUNT_VALUES = f"""
 SELECT v.value, counts.open, counts.total, oldest.dead_lettered_at
-  FROM unnest(%s::{{sql_type}}[]) v (value)
+  FROM unnest(%s::text[]) v (value)
  CROSS JOIN LATERAL (
        SELECT count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total
          FROM (SELECT l.recovery_status FROM wh_dead_letters l WHERE {{expression}} = v.value
@@ -153,6 +150,24 @@ SELECT *, sum(total) OVER () AS scanned
                max(dead_lettered_at) AS last_seen, min(dead_lettered_at)
           FROM ({_SAMPLE.format(columns="coalesce({column}::text, '') AS value")}) sample
          GROUP BY value) counts
+"""  # noqa: S608 - built from constants
+
+_REASON_COLUMNS = f"failure_reason, {SOURCE_REASON_SQL} AS source_reason"
+_NEWEST_BY_REASON = f"""
+SELECT newest.* FROM unnest(%(reasons)s::int[]) v (value) CROSS JOIN LATERAL (
+       SELECT {_REASON_COLUMNS}, recovery_status, dead_lettered_at FROM wh_dead_letters WHERE failure_reason = v.value
+        ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %(scan_limit)s) newest
+"""  # noqa: S608 - built from constants
+
+# One row for each source's term. A stored reason has a row only if some letter has no such term, and that row counts
+# every letter that its filter selects.
+_COUNT_REASONS = f"""
+SELECT failure_reason, source_reason, count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}), count(*),
+       max(dead_lettered_at), min(dead_lettered_at), max(of_reason), max(scanned)
+  FROM (SELECT *, count(*) OVER (PARTITION BY failure_reason) AS of_reason, count(*) OVER () AS scanned
+          FROM ({{sample}}) sample) letters
+ GROUP BY GROUPING SETS ((failure_reason), (failure_reason, source_reason))
+HAVING CASE WHEN grouping(source_reason) = 1 THEN count(source_reason) < count(*) ELSE source_reason IS NOT NULL END
 """  # noqa: S608 - built from constants
 
 _COUNT_SAMPLED_SUBJECTS = f"""
@@ -179,25 +194,59 @@ def get_facet_page(filters: GroupFilter) -> FacetPage:
     """Return one page of the facet `filters.by`, limited to values whose masked text contains `filters.q`."""
     if filters.by == "subject":
         return _get_subject_page(filters)
-    if filters.by in _INDEXED_FACETS and not filters.source:
-        return _get_indexed_page(filters)
+    if filters.by == "reason":
+        return _get_reason_page(filters)
+    if filters.by == "type" and not filters.source:
+        return _get_type_page(filters)
     return _get_sampled_page(filters)
 
 
-def _get_indexed_page(filters: GroupFilter) -> FacetPage:
-    expression, sql_type, lowest = _INDEXED_FACETS[filters.by]
-    values = fetch_all(_DISTINCT_VALUES.format(expression=expression), [lowest, MAX_VALUES + 1, MAX_TYPE_LENGTH])
+def _get_reason_page(filters: GroupFilter) -> FacetPage:
+    """Count the newest letters of each stored reason, or of one source."""
+    if filters.source:
+        sample, limit, reasons = _SAMPLE.format(columns=_REASON_COLUMNS), SCAN_LIMIT, []
+    else:
+        sample, limit = _NEWEST_BY_REASON, COUNT_CAP + 1
+        sql = _DISTINCT_VALUES.format(expression="l.failure_reason")
+        reasons = [value for value, *_ in fetch_all(sql, [-(2**31), MAX_VALUES + 1, 0])]
+    params = {"source": filters.source_table, "scan_limit": limit, "reasons": reasons[:MAX_RANKED_VALUES]}
+    records = fetch_all(_COUNT_REASONS.format(sample=sample), params)
+    rows = [
+        FacetCount(
+            facet="reason",
+            value=name or reason_name(stored),
+            source=filters.source,
+            key=get_sort_key(name or reason_name(stored)),
+            open=open_count,
+            total=total if filters.source else min(total, COUNT_CAP),
+            is_capped=not filters.source and of_reason > COUNT_CAP,
+            newest_at=newest,
+            oldest_at=oldest if filters.source or of_reason <= COUNT_CAP else None,
+        )
+        for stored, name, open_count, total, newest, oldest, of_reason, _scanned in records
+    ]
+    page = _paginate(rows, filters)
+    if filters.source and records and records[0][-1] >= SCAN_LIMIT:
+        return replace(page, truncated=True, scan_limit=SCAN_LIMIT)
+    return replace(
+        page,
+        count_cap=COUNT_CAP if any(row.is_capped for row in page.rows) else None,
+        value_limit=MAX_RANKED_VALUES if len(reasons) > MAX_RANKED_VALUES else None,
+    )
+
+
+def _get_type_page(filters: GroupFilter) -> FacetPage:
+    values = fetch_all(_DISTINCT_VALUES.format(expression=_TYPE), ["", MAX_VALUES + 1, MAX_TYPE_LENGTH])
     value_limit = MAX_VALUES if filters.sort == "last_seen" else MAX_RANKED_VALUES
     candidates = {}
-    for value, newest_at, message_type in values[:value_limit]:
-        text = reason_name(value) if filters.by == "reason" else message_type
+    for value, newest_at, text in values[:value_limit]:
         candidates[value] = FacetCount(facet=filters.by, value=text, key=get_sort_key(text), newest_at=newest_at)
     matches, is_late = _search(candidates.values(), filters.q)
     # The order by time does not depend on the counts, so only one page needs to be counted.
     keys = {row.key for row in (_select_rows(matches, filters) if filters.sort == "last_seen" else matches)}
     candidates = {value: row for value, row in candidates.items() if row.key in keys}
 
-    sql = _COUNT_VALUES.format(expression=expression, sql_type=sql_type)
+    sql = _COUNT_VALUES.format(expression=_TYPE)
     rows = [
         replace(
             candidates[value],
@@ -222,7 +271,7 @@ def _get_sampled_page(filters: GroupFilter) -> FacetPage:
     rows = [
         FacetCount(
             facet=filters.by,
-            value=reason_name(int(value)) if filters.by == "reason" else value,
+            value=value,
             source=filters.source,
             key=key,
             open=open_count,
@@ -315,7 +364,7 @@ def _search(rows: Iterable[FacetCount], term: str) -> tuple[list[FacetCount], bo
         if time.monotonic() > deadline:
             return matches, True
         text = f"{mask_text(row.subject[0])}:{mask_subject(*row.subject)}" if row.subject else display_name(row.value)
-        if term in fold(text):
+        if term in fold(text) or (row.facet == "reason" and term in fold(get_reason_title(row.value))):
             matches.append(row)
     return matches, False
 

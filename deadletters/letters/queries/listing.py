@@ -22,6 +22,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.conf import conf
+from deadletters.core.reasons import SOURCE_REASONS, has_source_reason
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
 from deadletters.letters import search
@@ -293,7 +294,7 @@ def _apply_indexed_filters(
     lookups = {
         "recovery_status": STATUSES.get(filters.status),
         "source_table": filters.source_table,
-        "failure_reason": filters.reason_number,
+        "failure_reason": None if filters.reason in SOURCE_REASONS else filters.reason_number,
         "stream_id": filters.stream_id,
         "error_fingerprint": filters.fingerprint or None,
         "dead_lettered_at__gte": since or EARLIEST_TIME,
@@ -305,6 +306,8 @@ def _apply_indexed_filters(
         letters = letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])
     if filters.is_other_source:
         letters = letters.exclude(source_table__in=list(SOURCES.values()))
+    if filters.reason in SOURCE_REASONS:
+        letters = letters.filter(has_source_reason(filters.reason))
     if filters.again:
         letters = letters.filter(occurrence_count__gt=1)
     if filters.type:

@@ -21,6 +21,8 @@ LIST_FIELDS = (
     "message_type",
     "failure_reason",
     "cause",
+    "origin",
+    "error_line",
     "attempts_when_dlq",
     "occurrence_count",
     "held_by_group",

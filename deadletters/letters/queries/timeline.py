@@ -11,7 +11,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
-from deadletters.core.labels import get_label
+from deadletters.core.labels import get_label, get_reason_title
+from deadletters.core.reasons import get_occurrence_reason, get_system
 from deadletters.models import (
     DeadLetter,
     GroupAlias,
@@ -39,7 +40,7 @@ OUTCOME_LABELS = {
     "worker_lost": gettext_lazy("Worker lost"),
     "unconfirmed": gettext_lazy("Unconfirmed"),
     "late": gettext_lazy("Finished after its lease was lost"),
-    "released": gettext_lazy("Released, not counted"),
+    "released": gettext_lazy("Put back, not counted"),
 }
 
 
@@ -101,7 +102,7 @@ def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
     # Read more than a page of each kind: events that share a timestamp must stay on the same page.
     events = [_build_attempt_event(entry) for entry in attempts.order_by("-logged_at", "-id")[:MAX_EVENTS]]
     for occurrence in occurrences.order_by("-number")[: PAGE_SIZE + 1]:
-        events += _build_occurrence_events(occurrence, occurrence.run_id)
+        events += _build_occurrence_events(letter, occurrence, occurrence.run_id)
     for note in notes.order_by("-written_at", "-id")[:MAX_EVENTS]:
         events.append(Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author))
     events += _build_action_events(actions.exclude(action="note").order_by("-at", "-id")[:MAX_EVENTS])
@@ -203,18 +204,22 @@ def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
     )
 
 
-def _build_occurrence_events(occurrence: Occurrence, run_id: UUID | None) -> Iterator[Event]:
+def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id: UUID | None) -> Iterator[Event]:
     title = _("Dead-lettered")
     if occurrence.number > 1:
         title = _("Dead-lettered again (occurrence %(number)s)") % {"number": occurrence.number}
+    error_line = mask_error_line(occurrence.error_text or "")
+    if reason := get_occurrence_reason(letter, occurrence, error_line):
+        title += " · " + get_reason_title(reason)
     if occurrence.generation:
         title += " · " + _("build %(build)s") % {"build": occurrence.generation}
-    error_line = mask_error_line(occurrence.error_text or "")
     yield Event(at=occurrence.dead_lettered_at, kind="dead-lettered", title=title, text=error_line)
 
     outcome = occurrence.outcome
     if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:
-        yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=_("Recovered: the message was processed"))
+        is_task = get_system(letter) == "Celery"
+        title = _("Recovered: the task succeeded") if is_task else _("Recovered: the message was processed")
+        yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=title)
     if outcome == RecoveryOutcome.REDELIVERED and occurrence.recovery_ended_at:
         yield Event(at=occurrence.recovery_ended_at, kind="sent", title=str(RecoveryOutcome.REDELIVERED.label))
     if occurrence.recovery_sent_at:

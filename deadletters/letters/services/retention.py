@@ -164,7 +164,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             ((version,),) = fetch_all("SELECT coalesce((%s::jsonb ->> 'version')::integer, 1)", [line])
             if not 1 <= version <= ARCHIVE_VERSION:
                 message = (
-                    f"The archive has format version {version}, but this release reads only versions 1 to"
+                    f"The archive has format version {version}, but this installation reads only versions 1 to"
                     f" {ARCHIVE_VERSION}. Upgrade Deadletters to restore it."
                 )
                 raise ValidationError(message, code="unknown_archive_version")

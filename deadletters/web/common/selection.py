@@ -1,13 +1,17 @@
 """Parse the letters that a bulk form applies to: the selected rows, or all letters that match its filter."""
 
+import re
 from dataclasses import replace
 
 from django.core.exceptions import ValidationError
-from django.http import QueryDict
+from django.http import HttpRequest, QueryDict
+from django.utils import timezone
 from django.utils.translation import gettext as _
 
+from deadletters.core.sections import load_section
 from deadletters.filters import LetterFilter, parse_uuid
 from deadletters.filters.selection import Letters, Matching
+from deadletters.letters.queries.counts import count_letters
 
 # Values of the `scope` field.
 SELECTED = "selected"
@@ -35,6 +39,20 @@ def parse_selection(data: QueryDict) -> Letters | Matching:
     if scope == EVERYTHING and not filters.is_empty:
         raise ValidationError(_("Choose either all letters or a filter, not both."), code="ambiguous_scope")
     return Matching(filters=filters)
+
+
+def measure_growth(request: HttpRequest, scope: Letters | Matching) -> dict[str, int] | None:
+    """Return the context of `components/growth.html` if a filter matches more letters than the user saw.
+
+    The page sends the number that it showed as `shown`: in the form, or in the URL if its rows share one form.
+    """
+    text = request.POST.get("shown") or request.GET.get("shown", "")
+    if not isinstance(scope, Matching) or not re.fullmatch("[0-9]{1,12}", text):
+        return None
+    count = load_section("growth", lambda: count_letters(scope.filters, now=timezone.now(), exactly=True)).value
+    if count is None or count.total <= int(text):
+        return None
+    return {"shown": int(text), "total": count.total, "added": count.total - int(text)}
 
 
 def parse_list_filter(data: QueryDict) -> LetterFilter:

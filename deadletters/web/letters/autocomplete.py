@@ -9,13 +9,16 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.users import list_assignees
-from deadletters.filters import MAX_SEARCH, UNASSIGNED
+from deadletters.filters import MAX_SEARCH, SOURCES, UNASSIGNED
 from deadletters.filters.completion import PartialToken, Suggestion, get_last_token, suggest_keys, suggest_value
 from deadletters.filters.search import SEARCH_FIELDS
+from deadletters.letters.queries.sources import list_sources
+from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import autocomplete
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
+from queues.models import Source
 
 
 @require_permission(permissions.VIEW)
@@ -28,6 +31,10 @@ def suggest(request: HttpRequest) -> HttpResponse:
     search = request.GET.get("search", "")[:MAX_SEARCH].replace("\x00", "")
     token = get_last_token(search)
     suggestions = _suggest_values(token, request.user.get_username()) if token.key else suggest_keys(search, token)
+    if token.key in ("", "source") and Source.INBOX not in list_shown_queues():
+        with_letters = list_sources()
+        unused = {"perspective:", *(f"source:{name}" for name in SOURCES if name not in with_letters)}
+        suggestions = [suggestion for suggestion in suggestions if suggestion.text not in unused]
     return render(request, "deadletters/letters/_suggestions.html", {"suggestions": suggestions})
 
 

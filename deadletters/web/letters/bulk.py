@@ -36,7 +36,7 @@ from deadletters.web.common.forms import ActionForm, FieldChange
 from deadletters.web.common.http import get_list_url
 from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.common.params import allow_params
-from deadletters.web.common.selection import SELECTED, parse_list_filter, parse_selection
+from deadletters.web.common.selection import SELECTED, measure_growth, parse_list_filter, parse_selection
 from deadletters.web.letters.action_forms import STATE_COLUMNS, get_action_digest
 from queues.store.controls import database_now
 
@@ -200,6 +200,7 @@ def _render_confirmation(
         "action": action,
         "title": f"{label} {letter_count(form.applicable)}",
         "matching": filters,
+        "growth": measure_growth(request, selection.selection),
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
         "skipped": len(letters) - form.applicable,

@@ -8,6 +8,7 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.core.rights import AllowedSources
 from deadletters.operations.pauses import MAX_LANE_LENGTH, get_affected_sources
+from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.web.common.forms import ActionForm
 from queues.models import PauseKind, Source
 
@@ -40,10 +41,12 @@ class PauseForm(ActionForm):
     def limit_scopes(self, allowed: AllowedSources) -> None:
         """Offer only the scopes that the user may pause. The service decides about a destination by its name."""
         field: Any = self.fields["scope"]
+        queues = {Source.OUTBOX, *list_shown_queues()}  # Recoveries can be paused in the outbox.
         field.choices = [
             (value, label)
             for value, (source, kind, label) in PAUSE_SCOPES.items()
-            if (allowed if kind == PauseKind.DESTINATION else allowed.covers(get_affected_sources(source, "")))
+            if source in queues
+            and (allowed if kind == PauseKind.DESTINATION else allowed.covers(get_affected_sources(source, "")))
         ]
 
     def clean(self) -> None:

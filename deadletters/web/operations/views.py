@@ -22,6 +22,7 @@ from deadletters.filters import StreamFilter
 from deadletters.operations import pauses, services
 from deadletters.operations.queries import depth, streams, workers
 from deadletters.operations.queries import pauses as pause_queries
+from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.recovery.queries import replays
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
@@ -30,7 +31,6 @@ from deadletters.web.common.lists import bind_filter_form
 from deadletters.web.common.params import allow_params
 from deadletters.web.operations.forms import PAUSE_SCOPES, PauseForm, RetryDestinationForm, UnblockForm
 from queues import stats
-from queues.core.sources import SOURCES
 from queues.models import Destination, SourcePause
 from queues.store.controls import database_now
 
@@ -91,7 +91,7 @@ def _render_overview(
     totals = load_section("queue totals", stats.get_depths)
     active_pauses = load_section("pauses", partial(pause_queries.summarize, now))
     cards = []
-    for source in SOURCES:
+    for source in list_shown_queues():
         section = load_section(f"depth of {source}", partial(depth.get_depth, source, now=now))
         total = totals.value[source] if totals.value else None
         cards.append(

@@ -42,7 +42,7 @@ class StartForm(VersionedActionForm):
     preset = forms.ChoiceField(
         label=_("Pace"), choices=PRESET_LABELS, initial="standard", required=False, widget=forms.RadioSelect
     )
-    include_held = forms.BooleanField(label=_("Include letters that are on hold"), required=False)
+    include_held = forms.BooleanField(label=_("Include held letters"), required=False)
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
     count = forms.IntegerField(widget=forms.HiddenInput, required=False)
     reason = ReasonField()

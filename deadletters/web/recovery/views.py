@@ -48,6 +48,9 @@ MAX_INLINE_PREVIEW = 2_000
 MAX_LIVE_REASONS = 50_000
 """The skip reasons of a larger run are counted only once it has ended, because that reads all its items."""
 MAX_RISK_NAMES = 5
+GROWTH_KEY = "deadletters_growth"
+MAX_OPEN_REVIEWS = 5
+"""The number of runs for which the session remembers that their selection grew."""
 
 
 @require_permission(permissions.VIEW)
@@ -82,6 +85,10 @@ def create(request: HttpRequest) -> HttpResponse:
             title=_("No recovery run was created"),
             back_url=get_referring_page(request, "deadletters:letter_list"),
         )
+    if growth := selection.measure_growth(request, scope):
+        # Not a message, because the review of a large run is shown only several requests later.
+        earlier = request.session.get(GROWTH_KEY, [])
+        request.session[GROWTH_KEY] = [*earlier, [str(run_id), growth]][-MAX_OPEN_REVIEWS:]
     return redirect("deadletters:run_detail", run_id)
 
 
@@ -152,7 +159,7 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
     """Pause, resume, stop or discard a run, or end its wait. Answers 409 if its state no longer allows that."""
     form = RunActionForm(request.POST)
     if not form.is_valid():
-        return invalid_request(request, _("Unknown action, or the reason is too long. Nothing was changed."))
+        return invalid_request(request, _("Unknown action, or the comment is too long. Nothing was changed."))
     action = form.cleaned_data["action"]
     actions: dict[str, tuple[Callable[..., None], str]] = {
         "pause": (services.pause, _("Paused the run. Letters in flight will still complete.")),
@@ -236,6 +243,7 @@ def _render_run(
         return render(request, "deadletters/recovery/detail.html", context, status=status)
 
     waiting = context["progress"].waiting
+    context["growth"] = dict(request.session.get(GROWTH_KEY, [])).get(str(run.pk))
     context["form"] = form or StartForm(
         initial={"row_version": run.row_version}, letter_count=waiting, sources=run.sources or ()
     )

@@ -20,9 +20,10 @@ from tests.support.workers import database_url
 OPEN_LETTERS = {"filter": {"status": "open"}}
 
 
-def test_letter_is_triaged_and_audited(api, letter):
+@pytest.mark.parametrize("field", ["comment", "reason"])
+def test_letter_is_triaged_and_audited(api, letter, field):
     path = f"letters/{letter.pk}/"
-    changes = {"owner": "olga", "disposition": "hold", "reason": "Waiting", "version": api.get(path).json()["version"]}
+    changes = {"owner": "olga", "disposition": "hold", field: "Waiting", "version": api.get(path).json()["version"]}
 
     assert api.patch(path, changes).status_code == 200
 

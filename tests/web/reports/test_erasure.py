@@ -73,7 +73,7 @@ def test_api_previews_and_then_erases():
 
     preview = post({**body, "reason": "request"}).json()
     assert (preview["state"], preview["letters"]) == ("preview", 1)
-    assert get_invalid_fields(post({**body, "count": 1})) == ["reason"]
+    assert get_invalid_fields(post({**body, "count": 1})) == ["comment"]
     assert post({**body, "count": 0, "reason": "request"}).status_code == 409
     assert DeadLetter.objects.exists()
 

@@ -1,0 +1,169 @@
+"""Pages use the terms of a letter's source, point out growth, and hide the queues that a team does not use."""
+
+import pytest
+
+from deadletters.core.reasons import SOURCE_REASONS
+from deadletters.groups.rollup import roll_up
+from deadletters.models import DeadLetter, FailureGroup
+from queues import send
+from queues.core.registry import Registry
+from queues.models import InboxMessage, OutboxMessage, SourcePause
+from tests.support.factories import create_letter
+from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
+from tests.support.listing import get_row_ids
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+FAILURES = {
+    "task_rejected": ("Celery", 5, 1, "celery.exceptions.Reject: ('no', False)"),
+    "retry_expired": ("Celery", 5, 2, "The task failed, and its retry expired."),
+    "max_retries_exceeded": ("Celery", 5, 4, "celery.exceptions.MaxRetriesExceededError: Can't retry"),
+    "failed_after_retries": ("Celery", 5, 4, "KeyError: 'CHF'"),
+    "task_raised": ("Celery", 5, 1, "shop.Rejected: TimeLimitExceeded"),
+    "soft_time_limit_exceeded": ("Celery", 6, 1, "billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()"),
+    "time_limit_exceeded": ("RabbitMQ", 6, 1, "billiard.exceptions.TimeLimitExceeded: TimeLimitExceeded(1,)"),
+    "worker_lost": ("Celery", 6, 1, "billiard.exceptions.WorkerLostError: Worker exited prematurely"),
+    "task_interrupted": ("Celery", 6, 1, "The worker cancelled the task, because it shut down or lost its broker."),
+    "unregistered_task": ("Celery", 99, 0, "celery.exceptions.NotRegistered: 'shop.charge'"),
+    "task_ignored": ("Celery", 99, 1, "The recovered task raised Ignore."),
+    "task_revoked": ("Celery", 99, 1, "The recovered task was revoked."),
+    "invalid_message": ("Celery", 3, 0, "ValueError: The message is not a Celery task."),
+    "rejected": ("RabbitMQ", 17, 1, "A consumer rejected the message in the queue orders."),
+    "expired": ("RabbitMQ", 17, 1, "The message expired in the queue orders."),
+    "maxlen": ("RabbitMQ", 17, 1, "The message was dropped to keep to the length limit in the queue orders."),
+    "delivery_limit": ("RabbitMQ", 18, 1, "The message reached the delivery limit in the queue orders."),
+    "max_receives_exceeded": ("Amazon SQS", 17, 3, "The message was moved to the dead-letter queue orders-dlq."),
+    "dead_letter_queue": ("RabbitMQ", 17, 0, "System.TimeoutException: Too slow"),
+}
+
+
+def import_letter(label, reason, attempts, error):
+    return create_letter(
+        source_table="billing",
+        cause="imported",
+        origin={"label": label},
+        failure_reason=reason,
+        attempts_when_dlq=attempts,
+        error=error,
+    )
+
+
+def test_list_and_filter_agree_on_the_reason_of_each_source(page):
+    assert FAILURES.keys() == SOURCE_REASONS.keys()
+    letters = {name: import_letter(*failure) for name, failure in FAILURES.items()}
+
+    for name, letter in letters.items():
+        response = page.get("/letters/", {"reason": name})
+        assert get_row_ids(response) == [letter.pk]
+        assert get_text(response, ".letter-reason") == SOURCE_REASONS[name].label
+
+
+def test_letter_page_uses_the_reason_of_its_source(page):
+    text = get_text(page.get(import_letter(*FAILURES["time_limit_exceeded"]).get_absolute_url()), "main")
+
+    assert text.count("Time limit exceeded") == 3  # The header, the details and the timeline.
+    assert "Lease expired" not in text
+
+
+@pytest.mark.parametrize("source", ["", "billing"])
+def test_each_row_by_reason_counts_the_letters_that_it_links_to(page, source):
+    for name in ("task_raised", "task_raised", "worker_lost"):
+        import_letter(*FAILURES[name])
+    create_letter(source_table="billing", failure_reason=5)
+
+    rows = select(page.get("/groups/", {"by": "reason", "source": source}), "tbody tr")
+
+    counts = {get_text(row, ".group-title"): int(get_text(row, ".group-count b")) for row in rows}
+    assert counts == {"Task raised an exception": 2, "Worker lost": 1, "Max attempts exceeded": 3}
+    assert [len(get_row_ids(page.get(get_links(row)[0]))) for row in rows] == [*counts.values()]
+
+
+def add_letters(count):
+    for _ in range(count):
+        create_letter(subjects=[("order", "42")])
+    roll_up()
+
+
+@pytest.mark.parametrize("added", [0, 3])
+@pytest.mark.parametrize("place", ["group", "list", "subject"])
+def test_confirmations_point_out_letters_that_arrived_after_the_page_was_loaded(page, place, added):
+    add_letters(2)
+    urls = {
+        "group": FailureGroup.objects.get().get_absolute_url(),
+        "list": "/letters/",
+        "subject": get_url("subject_detail"),
+    }
+    forms = select(page.get(urls[place]), "form:has([name=shown])")
+    add_letters(added)
+
+    assert len(forms) >= 2
+    for form in forms:
+        data = get_form_data(f"<main>{form}</main>") | {"scope": "matching", "action": "give_up"}
+        response = page.post(form["action"], data, follow=True)
+        assert response.status_code == 200
+        assert ["2 letters, but 5" in get_text(notice) for notice in select(response, "#growth")] == [True] * bool(
+            added
+        )
+
+
+@pytest.mark.parametrize("query", ["", "?by=type"])
+def test_recover_button_of_a_row_points_out_growth(page, query):
+    add_letters(2)
+    button = select_one(page.get(f"/groups/{query}"), "button[form=recover-matching]")
+    add_letters(1)
+
+    response = page.post(button["formaction"], {"scope": "matching", "filter": button["value"]}, follow=True)
+
+    assert "2 letters, but 3" in get_text(response, "#growth")
+
+
+def test_long_error_of_a_group_is_collapsed(page):
+    create_letter(error="ValueError: " + "long words " * 40)
+    roll_up()
+
+    response = page.get(FailureGroup.objects.get().get_absolute_url())
+
+    assert len(get_text(response, "#group-header .group-message")) <= 120
+    assert len(get_text(response, "#full-message p")) > 400
+
+
+class TestTeamWithoutQueues:
+    @pytest.fixture(autouse=True)
+    def _only_celery(self, monkeypatch, settings):
+        monkeypatch.setattr("deadletters.operations.queries.usage.registry", Registry())
+        settings.QUEUES = {**settings.QUEUES, "ROUTES": {}}
+        import_letter(*FAILURES["task_raised"])
+
+    def count_panels(self, page):
+        """Return the numbers of navigation links, overview sections and cards."""
+        overview = page.get("/")
+        links = select(overview, "header.top a[href='/queues/']")
+        cards = select(page.get("/queues/"), ".queue-cards > :not(p)")
+        return len(links), len(select(overview, "#overview-queues")), len(cards)
+
+    def test_sees_no_queues(self, page):
+        assert self.count_panels(page) == (0, 0, 0)
+        assert "Inbox" not in get_text(page.get("/queues/"), "main")
+        suggestions = page.get(get_url("search_autocomplete"), {"search": "source:"}, headers=HTMX)
+        assert "billing" in get_text(suggestions)
+        assert "inbox" not in get_text(suggestions)
+
+    def test_sees_the_outbox_only_while_a_recovery_waits_there(self, page):
+        DeadLetter.objects.update(destination="celery")
+        page.post(get_url("letter_recover", DeadLetter.objects.get().pk))
+        assert self.count_panels(page) == (1, 1, 1)
+
+        OutboxMessage.objects.all().delete()
+        assert self.count_panels(page) == (0, 0, 0)
+
+    def test_sees_a_paused_queue(self, page):
+        SourcePause.objects.create(source="wh_outbox", kind="source", value="", paused_by="ann")
+
+        assert self.count_panels(page) == (1, 1, 1)
+
+    def test_sees_every_queue_once_the_inbox_has_been_used(self, page):
+        send("order.placed", {})
+        InboxMessage.objects.all().delete()
+
+        assert self.count_panels(page) == (1, 1, 3)
