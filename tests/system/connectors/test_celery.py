@@ -23,6 +23,7 @@ from deadletters.common import typed_json
 from deadletters.connectors import TOKEN_HEADER, ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importer import run_import
+from deadletters.core.reasons import get_source_reason
 from deadletters.letters import services
 from deadletters.models import DeadLetter, MessageSuccess, Occurrence, RecoveryStatus
 from queues import circuits
@@ -210,6 +211,8 @@ def test_each_kind_of_failure_has_its_reason_and_our_own_tasks_have_no_letter(wo
 
     reasons = dict(DeadLetter.objects.values_list("message_type", "failure_reason"))
     assert reasons == {**expected, "record": FailureReason.SERIALIZATION_ERROR}
+    terms = {get_source_reason(letter) for letter in DeadLetter.objects.all()}
+    assert terms == {"task_raised", "soft_time_limit_exceeded", "unregistered_task", "invalid_message"}
     assert bytes(DeadLetter.objects.get(message_type="record").envelope_raw) == refused
     assert not (tmp_path / "unpickled").exists()
 
