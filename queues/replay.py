@@ -111,6 +111,8 @@ def load_replay(
     if letter["source"] == "outbox":
         raise CannotReplay("An outbox letter failed while it was being published, so it has no handler to replay.")
     headers, properties = (_get_object(letter.get("metadata"), name) for name in ("headers", "properties"))
+    # These two repeat a task's arguments for Celery's log, and the task does not receive them.
+    headers = {name: value for name, value in headers.items() if name not in ("argsrepr", "kwargsrepr")}
     masked = list(_find_masked(headers, "/metadata/headers"))
     warnings = []
     if "metadata" not in letter:

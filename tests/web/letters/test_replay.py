@@ -230,7 +230,7 @@ def task_letter(settings):
         return configure_memory_connector(settings).add(
             type=name,
             body=data,
-            headers={key: value for key, value in headers.items() if not key.endswith("repr")} | {"tenant": "a"},
+            headers=headers | {"tenant": "a"},
             properties={"content_type": content_type, "content_encoding": encoding},
             failure=attribution(raised.value),
         )
@@ -273,7 +273,7 @@ def test_task_runs_once_with_its_request(task_letter, export, function, options)
     assert run("replay", path).code == 1
     assert [("task-1", options.get("retries", 3), {"tenant": "a"}, args)] == CALLS
     RATES.update(CHF=2, fee=3)
-    assert run("replay", path).code == 0
+    assert parse_json_lines(run("replay", path, "--json"))[0]["masked"] == []
     assert testing.replay(path) == 6
 
 
