@@ -14,7 +14,7 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.core.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER
 from deadletters.groups import refingerprint, rollup
-from deadletters.letters import search
+from deadletters.letters import search, subject_rules
 from deadletters.letters.services import retention
 from deadletters.models import (
     ConnectorState,
@@ -28,6 +28,7 @@ from deadletters.models import (
     RunState,
     SourceWorker,
     SubjectDelta,
+    SubjectScan,
 )
 from deadletters.parsing.fingerprints import SQL_VERSION
 from deadletters.policies import apply
@@ -40,6 +41,8 @@ from queues.tasks import poll_and_wait, poll_or_merge, queues_task
 IMPORT_TASK = "deadletters.import_letters"
 INDEX_SECONDS = 3
 """Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
+SCAN_SECONDS = 1
+"""Time per run for applying changed subject rules. It leaves most of a poll interval to the drainers."""
 SPOOL_INTERVAL_SECONDS = 45
 """Workers import their own spool at once. The periodic import only finds what a stopped worker has left."""
 
@@ -68,6 +71,12 @@ def list_work() -> list[periodic.Work]:
         Work(name="apply retention", function=apply_retention),
         Work(name="check alerts", function=check_alerts, seconds=30),
         Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
+        Work(
+            name="apply subject rules",
+            function=apply_subject_rules,
+            is_needed=lambda: Q(Exists(SubjectScan.objects.all())),
+            only_if_needed=True,
+        ),
         Work(name="clean up letters", function=cleanup, seconds=300),
     ]
 
@@ -126,6 +135,11 @@ def roll_up_counts() -> None:
 def update_index() -> None:
     """Mask new and stale letters, groups and subjects for a few seconds. The next tick continues a backlog."""
     search.update_index(INDEX_SECONDS)
+
+
+def apply_subject_rules() -> None:
+    """Apply changed subject rules to some of the existing letters. The next tick continues."""
+    subject_rules.continue_scan(SCAN_SECONDS)
 
 
 def apply_changes() -> bool:

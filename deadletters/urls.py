@@ -7,7 +7,17 @@ from deadletters.web import audit, common_attributes, exports, health, metrics, 
 from deadletters.web.groups import detail as group_detail
 from deadletters.web.groups import listing as group_listing
 from deadletters.web.letters import actions as letter_actions
-from deadletters.web.letters import autocomplete, bulk, detail, listing, payload, reveal, rows, saved_views
+from deadletters.web.letters import (
+    autocomplete,
+    bulk,
+    detail,
+    listing,
+    payload,
+    reveal,
+    rows,
+    saved_views,
+    subject_rules,
+)
 from deadletters.web.operations import messages
 from deadletters.web.operations import views as queues
 from deadletters.web.recovery import views as runs
@@ -61,6 +71,7 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="payload_version"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="payload_restore"),
     path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="letter_purge"),
+    path("letters/<uuid:dead_letter_id>/subject-rule", subject_rules.create, name="subject_rule_create"),
     path("letters/<uuid:dead_letter_id>/decide", letter_actions.triage, name="letter_set_status"),
     # Common attributes
     path("letters/attributes", common_attributes.common_attributes, name="common_attributes"),

@@ -4,9 +4,9 @@ from django.apps import apps
 from django.contrib import admin
 
 import queues.admin  # noqa: F401 - registers the queue models, even without admin autodiscovery
-from deadletters.admin import alerts, groups, letters, policies, rights
+from deadletters.admin import alerts, groups, letters, policies, rights, subjects
 
-__all__ = ["alerts", "groups", "letters", "policies", "register_models", "rights"]
+__all__ = ["alerts", "groups", "letters", "policies", "register_models", "rights", "subjects"]
 
 
 def register_models(site: admin.AdminSite) -> None:

@@ -55,6 +55,15 @@ ACTIONS = {
     "alert_rule_added": (gettext_lazy("Add alert rule"), gettext_lazy("Added the alert rule “%(name)s”")),
     "alert_rule_changed": (gettext_lazy("Change alert rule"), gettext_lazy("Changed the alert rule “%(name)s”")),
     "alert_rule_deleted": (gettext_lazy("Delete alert rule"), gettext_lazy("Deleted the alert rule “%(name)s”")),
+    "subject_rule_added": (gettext_lazy("Add subject rule"), gettext_lazy("Added a rule for “%(subject_type)s”")),
+    "subject_rule_changed": (
+        gettext_lazy("Change subject rule"),
+        gettext_lazy("Changed a rule for “%(subject_type)s”"),
+    ),
+    "subject_rule_deleted": (
+        gettext_lazy("Delete subject rule"),
+        gettext_lazy("Deleted a rule for “%(subject_type)s”"),
+    ),
     "source_limit_added": (gettext_lazy("Add source limit"), gettext_lazy("Limited the auth group “%(name)s”")),
     "source_limit_changed": (gettext_lazy("Change source limit"), gettext_lazy("Changed the sources of “%(name)s”")),
     "source_limit_deleted": (gettext_lazy("Delete source limit"), gettext_lazy("Lifted the limit of “%(name)s”")),

@@ -1,6 +1,10 @@
-"""Apply the SUBJECT_RULES setting, which finds the subjects of a message with JMESPath expressions."""
+"""Find the subjects of a message with JMESPath expressions, for `SubjectRule` and the SUBJECT_RULES setting.
 
-from collections.abc import Mapping
+Expressions see only the masked view, without its masked parts, so no function can derive a subject from a secret.
+"""
+
+import json
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
@@ -9,15 +13,16 @@ from typing import Any
 from uuid import UUID
 
 import jmespath
-from jmespath.exceptions import JMESPathError
 
+from deadletters.common.calls import get_parameters, name_arguments
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.text import excerpt
 from deadletters.conf import conf
-from deadletters.parsing.decoders import decode_body
-from queues.conf import conf as queues_conf
-from queues.core.exceptions import PayloadUnreadable
-from queues.core.payloads import decode_payload
+from deadletters.models import SubjectRule
+from deadletters.parsing.masked_payloads import MAX_PAYLOAD_BYTES, mask_payload
+from queues.core.json_text import RawJSON
+from queues.core.masking import mask_json
+from queues.core.redaction import MASK, mask_subject
 from queues.core.sources import SHORT_NAMES
 
 
@@ -35,70 +40,99 @@ def add_subjects(
     worker_view: str | None = None,
     variables: Mapping[str, Any] | None = None,
 ) -> Failure:
-    """Return `failure` with the subjects that the rules find, after those that it already has.
+    """Return `failure` with the subjects that the SUBJECT_RULES setting finds, after those that it already has.
 
     Args:
         failure: The failure to extend.
         source: The letter's `source_table`.
         message_type: The message type or task name.
         body: The payload. Expressions see it as `body`, which is null unless it is JSON or can be decoded.
-        metadata: The `headers` and `properties`, as the letter stores them.
+        metadata: The letter's `metadata`.
         worker_view: See `decode_body`.
         variables: Any other names that expressions can use.
     """
-    source = SHORT_NAMES.get(source, source)
     rules = [
-        rule
+        SubjectRule(subject_type=rule["subject"], expression=rule["id"])
         for rule in conf().subject_rules
-        if fnmatchcase(message_type, rule.get("type", "*")) and fnmatchcase(source, rule.get("source", "*"))
+        if fnmatchcase(message_type, rule.get("type", "*"))
+        and fnmatchcase(SHORT_NAMES.get(source, source), rule.get("source", "*"))
     ]
     if not rules:
         return failure
-    payload, limits = None, queues_conf().payload_limits()
-    try:
-        payload = decode_payload(None, body, limits=limits)
-    except PayloadUnreadable:
-        with suppress(PayloadUnreadable):
-            text = decode_body(
-                body, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view
-            )
-            payload = decode_payload(text, None, limits=limits)
-    document = {name: metadata.get(name) for name in ("headers", "properties")}
-    document |= {"body": payload, **_read_arguments(payload), **(variables or {})}
-
-    subjects = list(failure.subjects)
-    for rule in rules:
-        # A function such as to_number() can fail on one message's data. That must not stop the import.
-        with suppress(JMESPathError, TypeError, ValueError, OverflowError):
-            result = jmespath.search(rule["id"], document)
-            values = result[: DEFAULT_LIMITS.subjects] if isinstance(result, list) else [result]
-            ids = [excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if _is_id(value)]
-            subjects += [Subject(rule["subject"], subject_id) for subject_id in ids]
-    return replace(failure, subjects=tuple(dict.fromkeys(subjects))[: DEFAULT_LIMITS.subjects])
+    parameters, metadata_text = get_parameters(metadata), json.dumps(metadata, default=str)
+    payload = mask_payload(
+        body[: MAX_PAYLOAD_BYTES + 1],
+        source=source,
+        message_type=message_type,
+        metadata=metadata_text,
+        worker_view=worker_view,
+        parameters=parameters,
+    )
+    document = build_document(payload.value, mask_json(metadata_text).value, parameters)
+    if variables:
+        document |= _drop_masked(mask_json(json.dumps(dict(variables), default=str, skipkeys=True)).value) or {}
+    subjects = dict.fromkeys([*failure.subjects, *find_subjects(rules, document)])
+    return replace(failure, subjects=tuple(subjects)[: DEFAULT_LIMITS.subjects])
 
 
-def _read_arguments(payload: Any) -> dict[str, Any]:
-    """Return the `args` and `kwargs` in the body of a Celery task."""
+def build_document(payload: Any, metadata: Any, parameters: str) -> dict[str, Any]:
+    """Return the names that expressions can use, from the masked values of a payload and its metadata."""
+    payload, metadata = _drop_masked(payload), _drop_masked(metadata)
+    document = {"arguments": _unwrap(name_arguments(payload, parameters))}
     match payload:
-        case [args, dict(kwargs), _] | {"args": args, "kwargs": kwargs}:  # Protocol 2 or 1.
-            return {"args": _unwrap_values(args), "kwargs": _unwrap_values(kwargs)}
-    return {}
+        case [args, dict(kwargs), _] | {"args": args, "kwargs": kwargs}:  # Celery's protocol 2 or 1.
+            document |= {"args": _unwrap(args), "kwargs": _unwrap(kwargs)}
+    document["body"] = payload
+    return document | {name: metadata.get(name) for name in ("headers", "properties") if isinstance(metadata, dict)}
 
 
-def _unwrap_values(value: Any) -> Any:
+def find_subjects(rules: Iterable[SubjectRule], document: Mapping[str, Any]) -> list[Subject]:
+    """Return the distinct subjects that the rules find in the result of `build_document`."""
+    subjects = []
+    for rule in rules:
+        # A function such as length() can fail on one message's data. JMESPathError is a ValueError.
+        with suppress(TypeError, ValueError, ArithmeticError, RecursionError):
+            result = jmespath.search(rule.expression, document)
+            values = result[: DEFAULT_LIMITS.subjects] if isinstance(result, list) else [result]
+            for subject_id in (excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value)):
+                # An expression can join harmless values into a secret, and a subject's type can name one.
+                if mask_subject(rule.subject_type, subject_id) == subject_id:
+                    subjects.append(Subject(rule.subject_type, subject_id))
+    return list(dict.fromkeys(subjects))[: DEFAULT_LIMITS.subjects]
+
+
+def is_id(value: object) -> bool:
+    """Return True if a value can be a subject's ID. "null" is what to_string() makes of a missing or masked value."""
+    return isinstance(value, str | int | float | Decimal) and not isinstance(value, bool) and value not in ("", "null")
+
+
+def _drop_masked(value: Any) -> Any:
+    """Replace each text that is masked in any part by None, leave out masked keys, and parse the numbers."""
+    match value:
+        case str() if MASK in value:
+            return None
+        case RawJSON():
+            try:
+                return json.loads(value.text, parse_float=Decimal)
+            except (ValueError, ArithmeticError):
+                return None
+        case dict():
+            return {key: _drop_masked(item) for key, item in value.items() if MASK not in key}
+        case list():
+            return [_drop_masked(item) for item in value]
+    return value
+
+
+def _unwrap(value: Any) -> Any:
     """Replace the objects with which kombu represents UUIDs, decimals and dates by their text."""
     match value:
         case {"__type__": "uuid", "__value__": {"hex": str(digits)}}:
             with suppress(ValueError):
                 return str(UUID(digits))
         case {"__type__": _, "__value__": inner}:
-            return _unwrap_values(inner)
+            return _unwrap(inner)
         case dict():
-            return {key: _unwrap_values(item) for key, item in value.items()}
+            return {key: _unwrap(item) for key, item in value.items()}
         case list():
-            return [_unwrap_values(item) for item in value]
+            return [_unwrap(item) for item in value]
     return value
-
-
-def _is_id(value: object) -> bool:
-    return isinstance(value, str | int | float | Decimal) and not isinstance(value, bool) and value != ""

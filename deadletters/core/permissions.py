@@ -8,6 +8,7 @@ REVEAL = "deadletters.reveal"
 PURGE = "deadletters.purge"
 REPORT = "deadletters.report"
 AUDIT_ACCOUNTS = "deadletters.audit_accounts"
+ADD_SUBJECT_RULE = "deadletters.add_subjectrule"
 ADD_SOURCE = "deadletters.add_remotesource"
 CHANGE_SOURCE = "deadletters.change_remotesource"
 REMOVE_SOURCE = "deadletters.delete_remotesource"
@@ -28,6 +29,7 @@ _CONFIGURE = tuple(
         ("deadletters", "alertrule"),
         ("deadletters", "recoverypolicy"),
         ("deadletters", "legalhold"),
+        ("deadletters", "subjectrule"),
         ("queues", "sourcepause"),
     )
     for action in ("add", "change", "delete")

@@ -4,35 +4,59 @@ Only recovery, editing and the audited reveal read the original. Building a view
 processed is hidden, and `MaskedJSON.hidden_reason` says why.
 """
 
-import codecs
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from functools import cache, cached_property
 from hashlib import sha256
 from typing import Any
+from uuid import UUID
 
-from django.db.models import BinaryField, Case, Expression, F, Func, JSONField, QuerySet, TextField, Value, When
+from django.db import DataError, OperationalError, transaction
+from django.db.models import (
+    BinaryField,
+    Case,
+    Expression,
+    F,
+    Func,
+    IntegerField,
+    JSONField,
+    QuerySet,
+    TextField,
+    Value,
+    When,
+)
 from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Coalesce, Left, Substr
+from psycopg import errors
 
 from deadletters.common.calls import MAX_PARAMETERS_LENGTH
-from deadletters.common.json_view import LIMIT_NOTICE
 from deadletters.models import DeadLetter
-from deadletters.parsing.decoders import decode_body, describe_decoders
-from queues.core.exceptions import PayloadUnreadable
+from deadletters.parsing.decoders import describe_decoders
+from deadletters.parsing.masked_payloads import MAX_PAYLOAD_BYTES, mask_payload
 from queues.core.masking import WALKER_VERSION, MaskedJSON, mask_json
 from queues.core.redaction import Budget, get_rules_version, mask_and_truncate
 
 VERSION = 3
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
 
-MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
-"""How much of a payload is read. The rest is hidden."""
 MAX_JSON_LENGTH = 1024 * 1024
 """How many characters of the metadata and of the failure detail are read."""
 MAX_JSON_STEPS = 1_000_000
 """The `Budget` of each of those two."""
 MAX_FIELD_LENGTH = 256 * 1024
+LETTERS_PER_QUERY = 50
+STORED_BYTES_PER_QUERY = 256 * 1024
+"""Limits the letters that are in memory at once. It is low because PostgreSQL may have compressed them 100 to 1."""
+SIZE_CLASS_BYTES = 2_048
+"""Letters are masked in the order of their stored size, in steps of this size, so that large ones delay no others."""
+_LETTER_ERRORS = (
+    errors.DataError,
+    errors.OutOfMemory,
+    errors.ProgramLimitExceeded,
+    errors.QueryCanceled,
+    errors.StatementTooComplex,
+)
+"""The errors that the contents of one letter can cause while they are read."""
 
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
 """The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
@@ -109,6 +133,46 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
     )
 
 
+def read_letters(
+    letter_ids: Sequence[UUID], *, smallest_first: bool = False
+) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
+    """Yield the letters that exist, for `mask_letter`, or the error that reading one has caused. Few are in memory."""
+    columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
+    size: Any = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
+    batches: list[list[UUID]] = []
+    batch_bytes = 0
+    sizes = dict(DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", size))
+    existing = [pk for pk in letter_ids if pk in sizes]
+    for letter_id in sorted(existing, key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES) if smallest_first else existing:
+        stored_bytes = sizes[letter_id]
+        batch_bytes += stored_bytes
+        if not batches or len(batches[-1]) == LETTERS_PER_QUERY or batch_bytes > STORED_BYTES_PER_QUERY:
+            batches.append([])
+            batch_bytes = stored_bytes
+        batches[-1].append(letter_id)
+    for batch in batches:
+        yield from _read_batch(batch)
+
+
+def _read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
+    rows = with_contents(DeadLetter.objects.filter(pk__in=letter_ids).only("source_table", "message_type"))
+    try:
+        with transaction.atomic():
+            letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
+    except (DataError, OperationalError) as error:
+        if not isinstance(error.__cause__, _LETTER_ERRORS):
+            raise
+        if len(letter_ids) == 1:
+            yield letter_ids[0], error
+        else:
+            for letter_id in letter_ids:
+                yield from _read_batch([letter_id])
+        return
+    for letter in filter(None, map(letters.get, letter_ids)):
+        letter.error_text = letter.error_start
+        yield letter.pk, letter
+
+
 def mask_letter(letter: DeadLetter) -> MaskedLetter:
     """Return the masked view of a letter that was loaded through `with_contents`."""
     return MaskedLetter(letter)
@@ -133,27 +197,6 @@ def mask_column(text: str | None) -> MaskedJSON:
     if text is None:
         return MaskedJSON(None)
     return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS)
-
-
-def mask_payload(
-    data: bytes, *, source: str, message_type: str, metadata: str, worker_view: str | None = None, parameters: str = ""
-) -> MaskedJSON:
-    """Mask the result of `select_payload`. `parameters` is for `mask_json`, and the rest is for `decode_body`."""
-    data, is_complete = bytes(data), len(data) <= MAX_PAYLOAD_BYTES
-    with suppress(UnicodeDecodeError):
-        text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
-        if not (document := mask_json(text, is_complete=is_complete, parameters=parameters)).is_hidden:
-            return document
-    if worker_view and not is_complete:
-        data = b""
-    try:
-        text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
-    except PayloadUnreadable as error:
-        return MaskedJSON(None, error.reason)
-    document = replace(mask_json(text, parameters=parameters), is_decoded=True)
-    if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
-        return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")
-    return document
 
 
 def mask_field(text: str | None, budget: Budget | None = None) -> str | None:

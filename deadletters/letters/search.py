@@ -14,15 +14,14 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import DataError, OperationalError, transaction
-from django.db.models import Exists, Func, IntegerField, Q, QuerySet, Subquery, TextField, Value
-from django.db.models.functions import Coalesce, Left, Now
+from django.db import transaction
+from django.db.models import Exists, Q, QuerySet, Subquery, TextField, Value
+from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import Exact
-from psycopg import errors
 
 from deadletters.common.text import escape_controls, make_storable
-from deadletters.letters import descriptions
-from deadletters.letters.masked import MAX_FIELD_LENGTH, get_view_version, mask_letter, with_contents
+from deadletters.letters import descriptions, subject_rules
+from deadletters.letters.masked import get_view_version, mask_letter, read_letters
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, SubjectCount
 from deadletters.models.search import OUTDATED, PENDING
@@ -34,11 +33,6 @@ from queues.core.redaction import MASK, mask_and_truncate, mask_subject
 log = get_logger(__name__)
 
 BATCH_SIZE = 500
-LETTERS_PER_QUERY = 50
-STORED_BYTES_PER_QUERY = 256 * 1024
-"""Limits the letters that are in memory at once. It is low because PostgreSQL may have compressed them 100 to 1."""
-SIZE_CLASS_BYTES = 2_048
-"""Letters are masked in the order of their stored size, in steps of this size, so that large ones delay no others."""
 MAX_INDEXED_LENGTH = 1_000
 """Characters that are searchable in each error line, message type, subject ID and field of a group."""
 TAKEOVER_DELAY = timedelta(minutes=5)
@@ -49,14 +43,6 @@ _ENTRY_FIELDS = ("rules_version", "error_line", "text", "payload", "hidden_reaso
 _GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
 _MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
 """Matches within any long run of combining marks, which would take quadratic time to normalize as a whole."""
-_LETTER_ERRORS = (
-    errors.DataError,
-    errors.OutOfMemory,
-    errors.ProgramLimitExceeded,
-    errors.QueryCanceled,
-    errors.StatementTooComplex,
-)
-"""The errors that the contents of one letter can cause while they are read."""
 
 
 def fold(text: str) -> str:
@@ -129,23 +115,14 @@ def clear_index() -> None:
 
 def build_entries(letter_ids: Sequence[UUID], deadline: float) -> Iterator[LetterSearchEntry]:
     """Yield unsaved entries for the letters that still exist: at least one, and more until the monotonic deadline."""
-    columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
-    size: Any = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
-    batches: list[list[UUID]] = []
-    batch_bytes = 0
-    sizes = dict(DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", size))
-    for letter_id in sorted((pk for pk in letter_ids if pk in sizes), key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES):
-        stored_bytes = sizes[letter_id]
-        batch_bytes += stored_bytes
-        if not batches or len(batches[-1]) == LETTERS_PER_QUERY or batch_bytes > STORED_BYTES_PER_QUERY:
-            batches.append([])
-            batch_bytes = stored_bytes
-        batches[-1].append(letter_id)
-    for batch in batches:
-        for entry in _build_batch(batch):
-            yield entry
-            if time.monotonic() >= deadline:
-                return
+    for letter_id, letter in read_letters(letter_ids, smallest_first=True):
+        try:
+            entry = _build_hidden_entry(letter_id, letter) if isinstance(letter, Exception) else _build_entry(letter)
+        except Exception as error:
+            entry = _build_hidden_entry(letter_id, error)
+        yield entry
+        if time.monotonic() >= deadline:
+            return
 
 
 def _find_batch(model: Any, *, may_rebuild: bool) -> list[Any]:
@@ -182,6 +159,9 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
     unchanged = set(entries)
     built = {entry.pk: entry for entry in build_entries(letter_ids, deadline)}
+    if rules := subject_rules.get_rules():  # An entry stays stale until its letter has its subjects.
+        done = subject_rules.apply_rules(list(built), rules)
+        unchanged = {entry for entry in unchanged if entry[0] in done}
     with transaction.atomic():
         unchanged &= set(entries.filter(pk__in=built).select_for_update(skip_locked=True))
         # An upsert is much faster than the CASE expression of bulk_update().
@@ -195,29 +175,6 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
         orphans = LetterSearchEntry.objects.filter(pk__in=letter_ids)
         return orphans.exclude(pk__in=DeadLetter.objects.filter(pk__in=letter_ids).values("pk")).delete()[0]
     return len(unchanged)
-
-
-def _build_batch(letter_ids: Sequence[UUID]) -> Iterator[LetterSearchEntry]:
-    rows = with_contents(DeadLetter.objects.filter(pk__in=letter_ids).only("source_table", "message_type"))
-    try:
-        with transaction.atomic():
-            letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
-    except (DataError, OperationalError) as error:
-        if not isinstance(error.__cause__, _LETTER_ERRORS):
-            raise
-        if len(letter_ids) == 1:
-            yield _build_hidden_entry(letter_ids[0], error)
-        else:
-            for letter_id in letter_ids:
-                yield from _build_batch([letter_id])
-        return
-    for letter in filter(None, map(letters.get, letter_ids)):
-        letter.error_text = letter.error_start
-        try:
-            entry = _build_entry(letter)
-        except Exception as error:
-            entry = _build_hidden_entry(letter.pk, error)
-        yield entry
 
 
 def _build_entry(letter: DeadLetter) -> LetterSearchEntry:

@@ -41,7 +41,7 @@ from deadletters.models.recovery import (
 from deadletters.models.rights import SourceLimit
 from deadletters.models.search import IndexVersion, LetterSearchEntry
 from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker
-from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta
+from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectScan
 
 __all__ = [
     "Alert",
@@ -92,5 +92,7 @@ __all__ = [
     "SourceWorker",
     "SubjectCount",
     "SubjectDelta",
+    "SubjectRule",
+    "SubjectScan",
     "TokenName",
 ]

@@ -1,15 +1,30 @@
 """Subjects: the business entities, such as order 42, that a failure is attributed to."""
 
+from fnmatch import fnmatchcase
+
+import jmespath
+from django.core.exceptions import ValidationError
 from django.db import models
 from django.db.models import Q
 from django.db.models.functions import Now
+from django.utils.translation import gettext_lazy as _
+from jmespath.exceptions import ArityError, JMESPathError, UnknownFunctionError
 
 from deadletters.models.letters import DeadLetter, RecoveryStatus
 from deadletters.models.search import PENDING
+from queues.core.redaction import MASK, mask_subject
+
+RULE_POSITION = 1_000_000
+"""The subjects that a `SubjectRule` has found come after this `position`, and those of a failure before it."""
+MAX_TYPE_LENGTH = 50
+MAX_EXPRESSION_LENGTH = 200
+MAX_PATTERN_LENGTH = 200
+MAX_COMMAS = 8
+"""Each comma in an expression can double the size of its result, as in `[@, @] | [@, @]`."""
 
 
 class DeadLetterSubject(models.Model):
-    """A subject of a letter, taken from the latest failure that named any.
+    """A subject of a letter, taken from the latest failure that named any, or found by a `SubjectRule`.
 
     `subject_key` is a fixed-size hash of `type` and `id`, either of which can be too long to index.
     """
@@ -76,3 +91,89 @@ class SubjectDelta(models.Model):
     class Meta:
         db_table = "deadletters_subject_deltas"
         required_db_vendor = "postgresql"
+
+
+def validate_subject_type(subject_type: str) -> None:
+    if ":" in subject_type or not subject_type.isprintable():  # Filters separate the type from the ID with a colon.
+        raise ValidationError(_("A subject type cannot contain a colon or control characters."), code="invalid")
+    if mask_subject(subject_type, "") == MASK:
+        raise ValidationError(_("This name stands for a secret, so its values would be masked."), code="secret")
+
+
+def validate_expression(expression: str) -> None:
+    if expression.count(",") > MAX_COMMAS:
+        raise ValidationError(_("An expression can have at most %(limit)s commas.") % {"limit": MAX_COMMAS})
+    message = _("This is not a valid JMESPath expression. %(problem)s")
+    try:
+        compiled = jmespath.compile(expression)
+    except (ValueError, RecursionError) as error:
+        problem = str(error).partition("\n")[0].removesuffix(", for expression:").removesuffix(":")
+        raise ValidationError(message, code="invalid", params={"problem": problem}) from None
+    try:
+        compiled.search({})  # Function calls are checked only when they are evaluated.
+    except (UnknownFunctionError, ArityError) as error:
+        raise ValidationError(message, code="invalid", params={"problem": error}) from None
+    except (JMESPathError, TypeError, ValueError, ArithmeticError):
+        pass  # It may work with a real message.
+
+
+class SubjectRule(models.Model):
+    """Takes subjects from a field of each letter. See `letters.subject_rules`."""
+
+    id = models.BigAutoField(primary_key=True)
+    subject_type = models.CharField(
+        max_length=MAX_TYPE_LENGTH, validators=[validate_subject_type], help_text=_("Such as “order”.")
+    )
+    expression = models.CharField(
+        max_length=MAX_EXPRESSION_LENGTH,
+        validators=[validate_expression],
+        help_text=_("JMESPath for an ID or a list of IDs, such as arguments.order_id."),
+    )
+    # The `source_table` of the letters. Empty for all sources.
+    source = models.CharField(max_length=200, blank=True, default="")
+    message_type = models.CharField(
+        max_length=MAX_PATTERN_LENGTH,
+        blank=True,
+        help_text=_("A type or a task name, or a pattern such as “shop.*”. Leave empty for all types."),
+    )
+
+    class Meta:
+        db_table = "deadletters_subject_rules"
+        required_db_vendor = "postgresql"
+        constraints = [
+            models.UniqueConstraint(
+                name="deadletters_subject_rules_unique",
+                fields=["subject_type", "expression", "source", "message_type"],
+                violation_error_message=_("This rule exists already."),
+            )
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.expression} as {self.subject_type}"
+
+    @property
+    def sources(self) -> list[str] | None:
+        """The sources for which a user needs permission to change the rule. None stands for every source."""
+        return [self.source] if self.source else None
+
+    def matches(self, source: str, message_type: str) -> bool:
+        return self.source in ("", source) and fnmatchcase(message_type, self.message_type or "*")
+
+
+class SubjectScan(models.Model):
+    """The progress of applying changed rules to the existing letters. The row is deleted at the end.
+
+    Attributes:
+        position: The id of the last letter that was checked. Ids are checked in descending order, so newest first.
+        total: The number of letters when a worker began, or NULL until then.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    position = models.UUIDField(null=True)
+    checked = models.BigIntegerField(default=0)
+    total = models.BigIntegerField(null=True)
+
+    class Meta:
+        db_table = "deadletters_subject_scans"
+        required_db_vendor = "postgresql"
+        default_permissions = ()

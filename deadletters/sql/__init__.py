@@ -8,6 +8,7 @@ from pathlib import Path
 
 from deadletters.models import Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
+from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import FailureReason
 from queues.models import InboxMessage, PerspectiveEvent
@@ -45,6 +46,7 @@ FILES = [
 CONSTANTS = {
     **name_constants(RecoveryStatus, Disposition, FailureReason),
     "erased": ERASED,
+    "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
     # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.
     "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",

@@ -78,7 +78,7 @@ BEGIN
 END $$;
 
 -- Saves the first 1,000 subjects of each failure, without duplicates. They replace the subjects of a reopened letter,
--- unless the failure has none.
+-- unless the failure has none. Those that a subject rule has found stay, unless the failure names them itself.
 --
 -- p_failures: see deadletters_record_failures. Locks: the subjects.
 CREATE FUNCTION deadletters_write_subjects(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
@@ -89,7 +89,11 @@ DECLARE
          WHERE NOT f.is_new AND jsonb_path_exists(f.failure_detail, '$.subjects[*]'));
 BEGIN
     IF cardinality(v_replaced) > 0 THEN
-        DELETE FROM deadletters_subjects s WHERE s.dead_letter_id = ANY (v_replaced);
+        DELETE FROM deadletters_subjects s
+         WHERE s.dead_letter_id = ANY (v_replaced) AND (s.position < {{rule_position}} OR (s.dead_letter_id, s.type, s.id) IN (
+               SELECT f.dead_letter_id, n ->> 'type', n ->> 'id'
+                 FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, failure_detail jsonb),
+                      jsonb_path_query(f.failure_detail, '$.subjects[*]') n));
     END IF;
     INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
     SELECT f.dead_letter_id, min(s.number), k.type, k.id, deadletters_subject_key(k.type, k.id)

@@ -32,8 +32,8 @@ from deadletters.letters import services
 from deadletters.letters.queries import counts
 from deadletters.letters.queries.listing import get_subject_key
 from deadletters.letters.services.notes import select_subject_letters
-from deadletters.models import RecoveryStatus
-from deadletters.reports import subject_detail, subjects
+from deadletters.models import RecoveryStatus, SubjectScan
+from deadletters.reports import subject_detail, subject_fields, subjects
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
@@ -74,8 +74,13 @@ def subject_list(request: HttpRequest) -> HttpResponse:
     context: dict[str, Any] = {"filters": filters}
     if filters.is_empty and not filters.after:
         context["types"] = subjects.get_top_subjects_by_type()
+        context["scan"] = SubjectScan.objects.order_by("pk").first()
+        if not context["types"] and not context["scan"]:
+            context["suggestions"] = subject_fields.suggest_fields()
     else:
         context["page"] = subjects.get_page(filters)
+    if request.headers.get("HX-Trigger") == "rule-progress":  # Polling must not fill the browser's history.
+        return render(request, template, context)
     query = filters.query(after=str(filters.after or ""))
     return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
 

@@ -75,6 +75,7 @@ ACCESS_RULES = {
     "payload_version": page(),
     "payload_restore": page_action(permissions.EDIT_PAYLOAD),
     "letter_purge": form_page(permissions.PURGE),
+    "subject_rule_create": form_page(permissions.ADD_SUBJECT_RULE),
     "letter_set_status": action(*TRIAGE_PERMISSIONS),
     "group_list": page(),
     "group_rows": fragment(),

@@ -127,6 +127,10 @@ REQUEST_BUILDERS = {
     "payload_edit": edit_request,
     "payload_restore": restore_request,
     "letter_purge": letter_request("letter_purge", reason="erasure request"),
+    "subject_rule_create": lambda _page, _letter: (
+        get_url("subject_rule_create"),
+        {"expression": "body.order_id", "subject_type": "order", "scope": "source"},
+    ),
     "subject_erase": lambda _page, _letter: (get_url("subject_erase"), {"count": "1", "reason": "request"}),
     "bulk_apply": bulk_request,
     "group_triage": group_request("group_triage", action="assign", owner="vera"),

@@ -19,6 +19,7 @@ TABLES = (
     "deadletters_saved_views",
     "deadletters_remote_sources",
     "deadletters_source_tokens",
+    "deadletters_subject_rules",
 )
 CHECKSUM = "(SELECT md5(coalesce(string_agg(t::text, '' ORDER BY t::text), '')) FROM {0} t)"
 

@@ -6,9 +6,10 @@ from uuid import UUID
 
 from django.db.models import F
 
-from deadletters.letters.masked import PARAMETERS, mask_column, mask_payload, select_json, select_payload
+from deadletters.letters.masked import PARAMETERS, mask_column, select_json, select_payload
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
+from deadletters.parsing.masked_payloads import mask_payload
 from queues.core.masking import MaskedJSON
 from queues.core.sources import PERSPECTIVES
 from queues.models import StoredEvent

@@ -4,7 +4,7 @@ import pytest
 from django.urls import reverse
 
 from deadletters.core.labels import get_label
-from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SourceLimit
+from deadletters.models import AlertRule, DeadLetter, FailureGroup, LegalHold, RecoveryPolicy, SourceLimit, SubjectRule
 from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEvent
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_user
@@ -13,7 +13,7 @@ from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
-SETTINGS_MODELS = (AlertRule, RecoveryPolicy, SourcePause, LegalHold)
+SETTINGS_MODELS = (AlertRule, RecoveryPolicy, SourcePause, LegalHold, SubjectRule)
 TRIAGE_MODELS = (DeadLetter, FailureGroup)
 READ_ONLY_MODELS = [model for model in ADMIN_MODELS if model not in (*SETTINGS_MODELS, *TRIAGE_MODELS, SourceLimit)]
 ROLES = ("Viewers", "Operators", "Leads")

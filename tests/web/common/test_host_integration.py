@@ -52,7 +52,7 @@ def test_default_group_permissions():
     configure = {
         f"{action}_{model}"
         for action in WRITE_ACTIONS
-        for model in ("alertrule", "recoverypolicy", "legalhold", "sourcepause")
+        for model in ("alertrule", "recoverypolicy", "legalhold", "sourcepause", "subjectrule")
     }
     assert get_codenames("Deadletters Viewers") == {"view_deadletter"}
     assert get_codenames("Deadletters Operators") == {"view_deadletter", "triage", "recover"}

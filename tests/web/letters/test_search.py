@@ -180,7 +180,8 @@ def test_letter_that_exceeds_the_statement_timeout_does_not_stop_the_others(page
     _slow, letter = create_letter(payload=PAYLOAD, message_type="slow"), create_letter(payload=PAYLOAD)
     cancel = "CASE WHEN message_type = 'slow' THEN pg_cancel_backend(pg_backend_pid())::text || pg_sleep(5) END"
     wait = Func(template=cancel, output_field=TextField())
-    monkeypatch.setattr(search, "with_contents", lambda letters: masked.with_contents(letters).annotate(wait=wait))
+    with_contents = masked.with_contents
+    monkeypatch.setattr(masked, "with_contents", lambda letters: with_contents(letters).annotate(wait=wait))
 
     search.update_index()
 

@@ -1,0 +1,51 @@
+"""The admin for subject rules."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from django import forms
+from django.contrib import admin
+
+from deadletters.admin.base import AuditedAdmin
+from deadletters.admin.forms import OptimisticLockForm, get_source_choices
+from deadletters.letters.subject_rules import restart_scan
+from deadletters.models import SubjectRule
+from deadletters.reports.subject_fields import preview_rule
+
+PREVIEW = "_preview"
+"""Name of the "Preview" submit button."""
+
+
+class SubjectRuleForm(OptimisticLockForm):
+    """On "Preview", tries the rule on recent letters and reports itself invalid, so nothing is saved."""
+
+    source = forms.ChoiceField(required=False, help_text="Only the letters of this source.")
+
+    preview: Mapping[str, Any] | None = None
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        if isinstance(field := self.fields.get("source"), forms.ChoiceField):  # A read-only page has no fields.
+            field.choices = get_source_choices(self.instance.source)
+
+    def is_valid(self) -> bool:
+        is_valid = super().is_valid()
+        if is_valid and PREVIEW in self.data:
+            self.preview = preview_rule(self.instance)
+        return is_valid and PREVIEW not in self.data
+
+
+@admin.register(SubjectRule)
+class SubjectRuleAdmin(AuditedAdmin):
+    audit_name = "subject_rule"
+    has_sources = True
+    form = SubjectRuleForm
+    ordering = ("subject_type", "id")
+    list_display = ("subject_type", "expression", "source", "message_type")
+
+    def get_sources(self, obj: SubjectRule) -> list[str] | None:
+        return obj.sources
+
+    def apply_side_effects(self, before: SubjectRule | None, after: SubjectRule | None) -> Mapping[str, Any]:
+        restart_scan()
+        return {}

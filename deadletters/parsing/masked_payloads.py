@@ -1,0 +1,34 @@
+"""Decode and mask a payload. For a stored letter, use `letters.masked`."""
+
+import codecs
+from contextlib import suppress
+from dataclasses import replace
+
+from deadletters.common.json_view import LIMIT_NOTICE
+from deadletters.parsing.decoders import decode_body
+from queues.core.exceptions import PayloadUnreadable
+from queues.core.masking import MaskedJSON, mask_json
+
+MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
+"""How much of a payload is read. The rest is hidden."""
+
+
+def mask_payload(
+    data: bytes, *, source: str, message_type: str, metadata: str, worker_view: str | None = None, parameters: str = ""
+) -> MaskedJSON:
+    """Mask a payload's first bytes. `parameters` is for `mask_json`, and the rest is for `decode_body`."""
+    data, is_complete = bytes(data), len(data) <= MAX_PAYLOAD_BYTES
+    with suppress(UnicodeDecodeError):
+        text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
+        if not (document := mask_json(text, is_complete=is_complete, parameters=parameters)).is_hidden:
+            return document
+    if worker_view and not is_complete:
+        data = b""
+    try:
+        text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
+    except PayloadUnreadable as error:
+        return MaskedJSON(None, error.reason)
+    document = replace(mask_json(text, parameters=parameters), is_decoded=True)
+    if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
+        return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")
+    return document

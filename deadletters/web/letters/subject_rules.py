@@ -1,0 +1,100 @@
+"""Create a subject rule from a field of a letter."""
+
+import glob
+from typing import Any
+from uuid import UUID
+
+from django import forms
+from django.contrib import messages
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.utils.html import format_html
+from django.utils.text import Truncator
+from django.utils.translation import gettext_lazy as _
+from django.views.decorators.http import require_http_methods
+
+from deadletters.audit import log
+from deadletters.common.text import escape_controls
+from deadletters.core import permissions
+from deadletters.core.rights import describe_sources, get_allowed_sources
+from deadletters.letters import subject_rules
+from deadletters.letters.masked import with_contents
+from deadletters.models import DeadLetter, SubjectRule
+from deadletters.models.subjects import MAX_PATTERN_LENGTH, MAX_TYPE_LENGTH
+from deadletters.reports import subject_fields
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.forms import ActionForm
+from deadletters.web.common.params import allow_params
+from queues.core.redaction import mask_text
+
+
+class SubjectRuleForm(ActionForm):
+    """Offers the fields of one letter. `rule` is the unsaved rule once the form is valid."""
+
+    expression = forms.ChoiceField(
+        label=_("Field"),
+        widget=forms.RadioSelect,
+        help_text=_("Masked values are not listed, and never become subjects."),
+        error_messages={"invalid_choice": _("Choose one of this letter's fields.")},
+    )
+    subject_type = forms.CharField(
+        label=_("Subject type"), max_length=MAX_TYPE_LENGTH, help_text=_("What the value identifies, such as “order”.")
+    )
+    scope = forms.ChoiceField(label=_("Apply to"), widget=forms.RadioSelect)
+
+    def __init__(self, data: Any, *, letter: DeadLetter, user: Any) -> None:
+        super().__init__(data)
+        self.values = subject_fields.list_fields(subject_rules.read_document(letter))
+        self.scopes: dict[str, dict[str, str]] = {}
+        source, name = letter.source_table, letter.message_type
+        labels: dict[str, Any] = {}
+        if name and len(glob.escape(name)) <= MAX_PATTERN_LENGTH and mask_text(name) == name:
+            self.scopes["type"] = {"source": source, "message_type": glob.escape(name)}
+            labels["type"] = _("Letters of %(name)s") % {"name": escape_controls(name)}
+        self.scopes["source"] = {"source": source}
+        labels["source"] = _("All letters from %(source)s") % {"source": describe_sources([source])}
+        if get_allowed_sources(user, permissions.ADD_SUBJECT_RULE).is_all:
+            self.scopes["all"], labels["all"] = {}, _("All letters from every source")
+        self.initial["scope"] = next(iter(labels))
+        fields: Any = self.fields
+        fields["scope"].choices = labels
+        fields["expression"].choices = {
+            expression: format_html(
+                '<span><code>{}</code> <bdi class="quiet">{}</bdi></span>',
+                expression,
+                escape_controls(Truncator(str(value)[:100]).chars(60)),
+            )
+            for expression, value in self.values.items()
+        }
+
+    def clean(self) -> None:
+        if not self.errors:
+            values = dict(self.cleaned_data)
+            self.rule = SubjectRule(**self.scopes[values.pop("scope")], **values)
+            try:
+                self.rule.full_clean()
+            except ValidationError as error:
+                self.add_service_error(error)
+
+
+@require_permission(permissions.ADD_SUBJECT_RULE)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params("expression", "subject_type", "scope")
+def create(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    """Show the form, a preview, or create the rule. The query parameters prefill the form and ask for a preview."""
+    letter = get_object_or_404(with_contents(DeadLetter.objects.all()), pk=dead_letter_id)
+    log.authorize(request.user, permissions.ADD_SUBJECT_RULE, sources=[letter.source_table])
+    is_post = request.method == "POST"
+    form = SubjectRuleForm(request.POST if is_post else request.GET or None, letter=letter, user=request.user)
+    if is_post and "preview" not in request.POST and form.is_valid():
+        try:
+            subject_rules.create_rule(form.rule, user=request.user)
+        except ValidationError as error:
+            form.add_service_error(error)
+        else:
+            messages.success(request, _("Subject rule created."))
+            return redirect("deadletters:subject_list")
+    preview = subject_fields.preview_rule(form.rule) if form.is_valid() else None
+    context = {"letter": letter, "form": form, "preview": preview}
+    return render(request, "deadletters/letters/subject_rule.html", context, status=form.status_code)

@@ -1,0 +1,225 @@
+"""Subject rules that users create on a letter's page and edit in the admin."""
+
+import json
+
+import pytest
+from django.contrib.auth.models import Group
+from django.db import connection
+from django.urls import reverse
+
+from deadletters import tasks
+from deadletters.erasure.services import erase_subject
+from deadletters.groups import rollup
+from deadletters.letters import search, subject_rules
+from deadletters.models import (
+    DeadLetter,
+    Erasure,
+    LegalHold,
+    OperatorAction,
+    SourceLimit,
+    SubjectCount,
+    SubjectRule,
+    SubjectScan,
+)
+from deadletters.reports.subject_fields import guess_subject_type
+from queues import periodic
+from tests.support.admin_rows import admin_url
+from tests.support.connectors import configure_memory_connector
+from tests.support.factories import create_letter, create_user
+from tests.support.html import get_text, select, select_one
+
+pytestmark = pytest.mark.django_db
+
+SUBJECTS = "deadletters:subject_list"
+FORM = {"expression": "body.order_id", "subject_type": "order", "scope": "type"}
+RULE = {"expression": "body.order_id", "subject_type": "order"}
+
+
+@pytest.fixture
+def lead():
+    return create_user("lea", "Leads", is_staff=True)
+
+
+@pytest.fixture
+def page(signed_in, lead):
+    return signed_in(lead)
+
+
+def get_form_url(letter):
+    return reverse("deadletters:subject_rule_create", args=[letter.pk])
+
+
+def get_subjects(letter):
+    return [f"{subject.type} {subject.id}" for subject in letter.subjects.order_by("position")]
+
+
+def add_rule(**values):
+    rule = SubjectRule.objects.create(**RULE | values)
+    subject_rules.restart_scan()
+    subject_rules.continue_scan()
+    return rule
+
+
+def create_task(args, kwargs=None, parameters="", **fields):
+    metadata = json.dumps({"parameters": parameters})
+    return create_letter(payload=json.dumps([args, kwargs or {}, {}]), metadata=metadata, **fields)
+
+
+def test_rule_from_a_letter_is_previewed_audited_and_applied_to_old_and_new_letters(page):
+    letter = create_task([42, "hunter2"], parameters="order_id, password")
+    by_keyword, other_type = create_task([], {"order_id": 43}), create_task([], {"order_id": 44}, message_type="other")
+    url, data = get_form_url(letter), {**FORM, "expression": "arguments.order_id"}
+    assert select(page.get(letter.get_absolute_url()), f'a[href="{url}"]')
+    assert [field["value"] for field in select(page.get(url), "[name=expression]")] == ["arguments.order_id"]
+
+    assert len(select(page.post(url, {**data, "preview": ""}), "#preview [data-row]")) == 2
+    assert not SubjectRule.objects.exists()
+    assert select(page.post(url, data, follow=True), "progress")
+    assert page.post(url, data).status_code == 422
+
+    (state,) = periodic.get_states([work for work in tasks.list_work() if work.name == "apply subject rules"])
+    assert state.is_needed
+    subject_rules.continue_scan()
+    assert [get_subjects(each) for each in (letter, by_keyword, other_type)] == [["order 42"], ["order 43"], []]
+    result = page.get(reverse(SUBJECTS))
+    assert (len(select(result, "a.subject")), select(result, "progress")) == (2, [])
+    assert OperatorAction.objects.get(action="subject_rule_added").after["expression"] == "arguments.order_id"
+
+    new = create_task([45], parameters="order_id")
+    search.update_index()
+    assert get_subjects(new) == ["order 45"]
+
+
+def test_every_offered_field_finds_its_value(page):
+    payload = {'a "b".é': 1, "lines": [{"sku": "x", "tags": [["t"]]}], "big": 10**30, "price": 1.10, "no": [True, None]}
+    letter = create_letter(payload=json.dumps(payload), metadata='{"headers": {"x-id": "h"}}', message_type="a[b]*")
+    for field in select(page.get(get_form_url(letter)), "[name=expression]"):
+        assert page.post(get_form_url(letter), {**FORM, "expression": field["value"]}).status_code == 302
+
+    subject_rules.continue_scan()
+
+    assert set(get_subjects(letter)) == {f"order {value}" for value in (1, "x", "t", 10**30, 1.1, "h")}
+
+
+def test_suggestion_leads_to_a_preview(page):
+    for number in range(2):
+        create_letter(payload=json.dumps({"order_id": number, "note": "text", "token_id": {"password": "x"}}))
+
+    link = select_one(page.get(reverse(SUBJECTS)), "#suggestions a")
+
+    assert len(select(page.get(link["href"]), "#preview [data-row]")) == 2
+    fields = ("body.customerId", "body.order.id", "body.lines[].id", "arguments.user_ids[]", "body.id", "body.paid")
+    assert list(map(guess_subject_type, fields)) == ["customer", "order", "lines", "user", "", ""]
+
+
+def test_scan_resumes_after_each_batch_and_restarts_after_a_change(page, monkeypatch):
+    monkeypatch.setattr(subject_rules, "BATCH_SIZE", 2)
+    letters = [create_letter() for _ in range(3)]
+    SubjectRule.objects.create(**RULE)
+    subject_rules.restart_scan()
+
+    subject_rules.continue_scan(0)
+    bar = select_one(page.get(reverse(SUBJECTS)), "progress")
+    assert (bar["value"], bar["max"]) == ("1", "3")
+    subject_rules.continue_scan(0)
+    assert sum(letter.subjects.count() for letter in letters) == 2
+
+    page.post(admin_url(SubjectRule, "change", SubjectRule.objects.get().pk), {**RULE, "subject_type": "cart"})
+    subject_rules.continue_scan()
+    assert [get_subjects(letter) for letter in letters] == [["cart 42"]] * 3
+    assert list(SubjectCount.objects.values_list("type", "n")) == [("cart", 3)]
+    assert not SubjectScan.objects.exists()
+
+
+def test_outdated_rules_write_nothing():
+    letter, outdated = create_letter(), [SubjectRule(pk=1, **RULE)]
+
+    assert (subject_rules.apply_rules([letter.pk], outdated), get_subjects(letter)) == (set(), [])
+
+
+def test_deleting_a_rule_removes_only_the_subjects_that_nothing_else_needs(page):
+    named, plain = create_letter(subjects=[("order", "42")]), create_letter()
+    held, shared = create_letter(payload='{"order_id": 7}'), create_letter(payload='{"order_id": 8, "copy": 8}')
+    rule = add_rule()
+    add_rule(expression="body.copy")
+    LegalHold.objects.create(subject_type="order", subject_id="7", reason="audit", placed_by="lea")
+
+    page.post(admin_url(SubjectRule, "delete", rule.pk), {"post": "yes"})
+    subject_rules.continue_scan()
+
+    assert list(map(get_subjects, (named, plain, held, shared))) == [["order 42"], [], ["order 7"], ["order 8"]]
+
+
+@pytest.mark.parametrize("named", ["cart", "order"])
+def test_later_failure_neither_removes_nor_repeats_the_subject(named):
+    letter = create_letter()
+    add_rule()
+    failure = {"dead_letter_id": str(letter.pk), "is_new": False}
+    failure["failure_detail"] = {"subjects": [{"type": named, "id": "42"}]}
+
+    connection.cursor().execute("SELECT deadletters_write_subjects(%s)", [json.dumps([failure])])
+
+    assert get_subjects(letter) == list(dict.fromkeys([f"{named} 42", "order 42"]))
+
+
+def test_masked_values_never_become_subjects(settings):
+    body = {"password": "hunter2", "url": "https://a:hunter2@b.example/", "id": 1, "parts": ["password", "hunter2"]}
+    expressions = ["body.password", "reverse(body.password)", "length(body.password)", "to_string(body.password)"]
+    expressions += ["body.url", "[?password == 'hunter2']", "body.password == 'hunter2' && 'yes'", "headers.cookie"]
+    expressions += ["join('=', ['password', 'hunter2'])", "contains(to_string(@), 'hunter2') && 'yes'", "body.id"]
+    memory = configure_memory_connector(settings, SUBJECT_RULES=[{"subject": "a", "id": each} for each in expressions])
+    letter = memory.add(body=json.dumps(body).encode(), headers={"cookie": "hunter2"})
+
+    for expression in expressions:
+        add_rule(subject_type="b", expression=expression)
+
+    assert get_subjects(letter) == ["a 1", "b 1"]
+
+
+def test_erased_subject_comes_back_only_with_a_new_letter(lead):
+    old, other = create_letter(), create_letter(payload='{"order_id": 7}')
+    report = erase_subject(user=lead, subject_type="order", subject_id="42", reason="request", seconds=60)
+    assert report.state == "finished"
+    new = create_letter()
+
+    add_rule()
+    assert list(map(get_subjects, (old, other, new))) == [[], ["order 7"], ["order 42"]]
+
+    Erasure.objects.update(key_id="lost", digest="unknown")
+    add_rule(subject_type="cart")
+    assert list(map(get_subjects, (old, other, new))) == [[], ["order 7"], ["order 42", "cart 42"]]
+
+
+def test_erasure_finds_the_letters_of_a_rule(lead):
+    create_letter()
+    add_rule()
+    rollup.roll_up()
+
+    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request", seconds=60)
+
+    assert not DeadLetter.objects.exists()
+
+
+def test_team_manages_only_the_rules_of_its_sources(page):
+    SourceLimit.objects.create(auth_group_id=Group.objects.get(name="Deadletters Leads").pk, sources=["wh_inbox"])
+    own, foreign = create_letter(), create_letter(source_table="wh_outbox")
+
+    assert page.post(get_form_url(foreign), FORM).status_code == 403
+    assert page.post(get_form_url(own), {**FORM, "scope": "all"}).status_code == 422
+    assert page.post(get_form_url(own), {**FORM, "scope": "source"}).status_code == 302
+    change_url = admin_url(SubjectRule, "change", SubjectRule.objects.get().pk)
+    assert page.post(change_url, {**RULE, "source": ""}).status_code == 403
+    subject_rules.continue_scan()
+    assert (get_subjects(own), get_subjects(foreign)) == (["order 42"], [])
+
+
+def test_admin_previews_without_saving_and_rejects_an_invalid_rule_with_one_error(page):
+    create_letter()
+    url = admin_url(SubjectRule, "add")
+    assert "order 42" in get_text(select_one(page.post(url, {**RULE, "_preview": ""}), "[role=status] [data-row]"))
+
+    expressions = ("body.[", "nope(body)", "length()", "'open", "(" * 200, "[@,@]|" * 20 + "@", "a" * 201)
+    invalid = [{"expression": each} for each in expressions] + [{"subject_type": each} for each in ("a:b", "password")]
+    for values in invalid:
+        assert len(select(page.post(url, RULE | values), ".errorlist li")) == 1, values
+    assert not SubjectRule.objects.exists()
