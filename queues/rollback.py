@@ -20,13 +20,12 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
 
     Args:
         is_atomic: The block expects a transaction on the default database. Otherwise it expects autocommit mode, in
-            which it can continue after a failed query and use `atomic(durable=True)`.
+            which it can continue after a failed query. Django refuses `atomic(durable=True)` in both cases.
     """
 
     def begin(connection: Any) -> Any:
         expects_autocommit = not (is_atomic and connection.alias == DEFAULT_DB_ALIAS and connection in own)
-        atomic: Any = transaction.atomic(connection.alias)
-        atomic._from_testcase = expects_autocommit  # The only way to allow durable blocks inside.
+        atomic = transaction.atomic(connection.alias)
         atomic.__enter__()
         depth = len(connection.savepoint_ids) if expects_autocommit else None
         stack.enter_context(connection.execute_wrapper(partial(_execute, depth)))
@@ -62,7 +61,8 @@ def _execute(depth: int | None, execute: Callable[..., Any], sql: Any, params: A
         raise transaction.TransactionManagementError("A replay cannot end its transaction.")
     if depth is None or any(connection.savepoint_ids[depth:]) or _SAVEPOINT.match(str(sql)):
         return execute(sql, params, many, context)
-    connection.needs_rollback = False
+    if connection.in_atomic_block:
+        transaction.set_rollback(False, connection.alias)
     if connection.vendor != "postgresql":  # Other databases do not abort a transaction after an error.
         return execute(sql, params, many, context)
     with transaction.atomic(connection.alias):

@@ -18,6 +18,7 @@ from queues.rollback import check_deferred_constraints, roll_back_writes
 
 EXIT_CODES = {"succeeded": SUCCESS, "failed_same": FAILURE, "failed_differently": 3}
 
+_DURABLE_ERROR = "RuntimeError: A durable atomic block cannot be nested"
 _COMPARED_WORDS = 20
 _VARIABLE_WORD = re.compile(r"[\d/\\]")
 """Numbers, IDs, times and paths can differ between two runs."""
@@ -77,6 +78,11 @@ def _run(context: Context, replay: Replay) -> str | None:
             raise UsageError("Cancelled.") from exc
         except BaseException as exc:  # As in a worker, SystemExit is a failure like any other.
             error = mask_text(attribution(exc).text)
+            if not replay.is_atomic and _DURABLE_ERROR in error and _DURABLE_ERROR not in replay.error:
+                raise UsageError(
+                    "The code uses atomic(durable=True), whose writes must be committed. "
+                    "Run the file in a test instead, with queues.testing.replay()."
+                ) from exc
             context.write_message(mask_text("".join(traceback.format_exception(exc))))
             if context.options.pdb:
                 pdb.post_mortem(exc.__traceback__)

@@ -144,8 +144,13 @@ def test_debugger_sees_the_failing_frame_and_its_writes(replay_function, monkeyp
     assert "('CHF', 1)" in capsys.readouterr().out
 
 
-def use_autocommit(message):
+def write_durably(message):
     with transaction.atomic(durable=True):
+        Group.objects.create(name="written")
+
+
+def use_autocommit(message):
+    with transaction.atomic():
         Group.objects.create(name="written")
     with suppress(IntegrityError):
         Group.objects.create(name="written")
@@ -181,7 +186,8 @@ def exit_after_write(message):
     ("function", "options", "output"),
     [
         (use_autocommit, {"atomic": False}, "Succeeded"),
-        (use_autocommit, {}, "durable"),
+        (use_autocommit, {}, "TransactionManagementError"),
+        (write_durably, {}, "durable"),
         (write_in_thread, {"atomic": False}, "Succeeded"),
         (commit, {"atomic": False}, "TransactionManagementError"),
         (violate_deferred_constraint, {}, "IntegrityError"),
@@ -193,6 +199,14 @@ def test_nothing_is_committed(replay_function, function, options, output):
     assert output in replay_function(function, **options).out
     assert not connection.in_atomic_block
     assert not Group.objects.filter(name__startswith="written").exists()
+
+
+def test_durable_block_is_refused_rather_than_reported_as_a_different_failure(replay_function):
+    result = replay_function(write_durably, atomic=False)
+
+    assert result.code == 2
+    assert "queues.testing.replay()" in result.err
+    assert not Group.objects.filter(name="written").exists()
 
 
 def test_other_databases_are_rolled_back_and_may_be_down(replay_function, monkeypatch, tmp_path):
