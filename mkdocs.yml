@@ -56,6 +56,7 @@ nav:
   - How-to guides:
       - Write code:
           - how-to/handlers.md
+          - how-to/django-tasks.md
           - how-to/concurrency.md
           - how-to/send.md
           - how-to/outbox.md

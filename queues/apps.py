@@ -1,5 +1,6 @@
 """App configuration."""
 
+import django
 from celery.signals import beat_init
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
@@ -25,6 +26,10 @@ class QueuesConfig(AppConfig):
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
         autodiscover_modules("handlers")
+        if django.VERSION >= (6, 0):
+            from queues import task_backend
+
+            task_backend.discover()
         definitions.register(self.label, sql.render_definitions)
         pre_migrate.connect(migrating.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)

@@ -112,6 +112,8 @@ def build_row(message: NewMessage, *, keep_bytes: bool = False) -> MessageRow:
         metadata["headers"] = headers
     if message.stream is not None:
         metadata["stream"] = str(message.stream)
+    if message.parameters:
+        metadata["parameters"] = message.parameters
     return MessageRow(
         message_id=message.id or uuid7(),
         deduplicate=message.id is not None,

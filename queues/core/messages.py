@@ -80,6 +80,7 @@ class NewMessage:
 
     Attributes:
         raw: UTF-8 JSON to store byte for byte. If set, `payload` is ignored.
+        parameters: If the payload has `args` and `kwargs`, the names of the `args`, such as "user, password".
     """
 
     type: str
@@ -91,6 +92,7 @@ class NewMessage:
     delay: timedelta = timedelta(0)
     max_attempts: int | None = None
     max_delays: int | None = None
+    parameters: str = ""
 
     def encode(
         self,

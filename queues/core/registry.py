@@ -39,7 +39,12 @@ class AfterDeath(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class Handler:
-    """A registered function and the options of `handles`. For a dead-letter hook, `hook_for` is the watched type."""
+    """A registered function and the options of `handles`.
+
+    Attributes:
+        hook_for: For a dead-letter hook, the watched type.
+        is_repeatable: If False, the failure of a single allowed attempt is terminal, so no default policy retries it.
+    """
 
     type: str
     function: Callable[[Any], object]
@@ -51,6 +56,7 @@ class Handler:
     concurrency: int = 1
     after_death: AfterDeath = AfterDeath.CONTINUE
     hook_for: str | None = None
+    is_repeatable: bool = True
 
     def __post_init__(self) -> None:
         _check_name("type", self.type, MAX_NAME_LENGTH)

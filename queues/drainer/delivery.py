@@ -13,6 +13,8 @@ from queues.core.exceptions import AttemptInterrupted, NotReady, PublishUnconfir
 from queues.core.outcomes import (
     Cause,
     Classifier,
+    ErrorAction,
+    ErrorHandling,
     FailureReason,
     OutcomeKind,
     RetryLimits,
@@ -90,8 +92,12 @@ class Delivery:
         if is_publish and isinstance(error, NotReady):
             return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
         attempts = self.row.attempts + 1
+        handling = classify_error(error, classifiers)
+        runs_once = self.handler and not self.handler.is_repeatable and self.limits.max_attempts == 1
+        if runs_once and handling.action is ErrorAction.RETRY:
+            handling = ErrorHandling(action=ErrorAction.TERMINAL, reason=handling.reason)
         decision = decide(
-            classify_error(error, classifiers),
+            handling,
             attempts=attempts,
             delays=self.row.delays,
             releases=self.releases,

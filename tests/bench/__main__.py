@@ -34,6 +34,7 @@ ON_REQUEST = {
     "client_recovery": "tests.bench.capture.client_recovery",
     "client_memory": "tests.bench.capture.client_memory",
     "client_latency": "tests.bench.capture.client_latency",
+    "django_tasks": "tests.bench.django_tasks.django_tasks",
     "growth": "tests.bench.growth.growth",
     "masking": "tests.bench.masking.masking",
     "moves": "tests.bench.moves.moves",

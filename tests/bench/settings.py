@@ -3,6 +3,8 @@
 import os
 from pathlib import Path
 
+import django
+
 from deadletters.standalone import settings as standalone
 from deadletters.standalone.settings import *  # noqa: F403
 
@@ -17,6 +19,16 @@ if "BENCH_ALERT_URL" in os.environ:
         **standalone.DEADLETTERS,
         "BASE_URL": "http://localhost",
         "ALERT_CHANNELS": {"bench": os.environ["BENCH_ALERT_URL"]},
+    }
+if django.VERSION >= (6, 0):
+    # Django would print two lines for each task. Neither plain handlers nor the peer print any.
+    LOGGING["loggers"] = {**LOGGING["loggers"], "django.tasks": {"level": LOG_LEVEL}}
+    TASKS = {
+        alias: {
+            "BACKEND": "queues.task_backend.QueuesBackend",
+            "OPTIONS": {"MODULES": ["tests.bench.task_functions"], **options},
+        }
+        for alias, options in {"default": {}, "atomic": {"ATOMIC": True}}.items()
     }
 STATIC_ROOT = BENCH_DIR
 STORAGES = {**standalone.STORAGES, "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"}}

@@ -50,12 +50,12 @@ def run_pgbouncer() -> Iterator[int]:
             command += ["--user", Path(database["HOST"]).owner() if is_socket else "nobody"]
         with subprocess.Popen(command) as process:
             try:
-                wait_until(lambda: _is_listening(port), "PgBouncer listens")
+                wait_until(lambda: is_listening(port), "PgBouncer listens")
                 yield port
             finally:
                 process.kill()
 
 
-def _is_listening(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as client:
         return client.connect_ex(("127.0.0.1", port)) == 0

@@ -13,7 +13,14 @@ from pathlib import Path
 
 from tests.bench.workers import ROOT, Command
 
-PEERS = ("pgqueuer==1.6.0", "asyncpg", "uvloop", "procrastinate==3.10.0", "django-celery-results==2.6.0")
+PEERS = (
+    "pgqueuer==1.6.0",
+    "asyncpg",
+    "uvloop",
+    "procrastinate==3.10.0",
+    "django-celery-results==2.6.0",
+    "django-tasks-db==0.13.0",
+)
 SHARED = ("django", "django-environ", "psycopg", "psycopg-binary", "celery", "kombu", "redis")
 
 

@@ -1,0 +1,257 @@
+"""A backend for `django.tasks`. Each task is an inbox handler of the payload `{"args": [...], "kwargs": {...}}`.
+
+This module needs Django 6.
+"""
+
+from __future__ import annotations  # Django's classes are generic only for type checkers.
+
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial, update_wrapper
+from importlib import import_module
+from traceback import format_exception
+from typing import Any, ParamSpec, TypeVar
+
+from django.apps import apps
+from django.conf import settings
+from django.core import checks
+from django.db import transaction
+from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, signals, task_backends
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import TaskError
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
+from django.utils import timezone
+from django.utils.module_loading import module_has_submodule
+
+import queues
+from deadletters.common.calls import describe_parameters
+from queues.core.calling import call
+from queues.core.exceptions import InvalidSetting
+from queues.core.logs import get_logger
+from queues.core.messages import Message, NewMessage
+from queues.core.outcomes import Delay, Terminal
+from queues.core.registry import UNSET, Handler, Limit, Unset, registry
+
+log = get_logger(__name__)
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+DEFAULT_OPTIONS = {"max_attempts": 1, "atomic": False, "time_limit": None, "concurrency": 1}
+"""Tasks that were written for another backend expect one attempt, in autocommit mode."""
+IMPORT_HINT = 'Move the task to the tasks.py of an app, or add its module to OPTIONS["MODULES"] in TASKS.'
+
+
+@dataclass(frozen=True, kw_only=True)
+class QueuesTask(Task):  # type: ignore[type-arg]
+    """A task with the options of `handles`. Since Django 6.1, `@task` accepts them. The defaults are the backend's."""
+
+    max_attempts: Limit = UNSET
+    atomic: bool | Unset = UNSET
+    time_limit: float | Unset | None = UNSET
+    concurrency: int | Unset = UNSET
+
+
+class QueuesBackend(BaseTaskBackend):
+    """Stores tasks in the inbox, in the current transaction. Raises InvalidSetting for invalid OPTIONS."""
+
+    task_class = QueuesTask
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = False  # A message is deleted when it succeeds.
+    supports_priority = False
+
+    def __init__(self, alias: str, params: dict[str, Any]) -> None:
+        super().__init__(alias, params)
+        allowed = [*map(str.upper, DEFAULT_OPTIONS), "MODULES"]
+        if unknown := [name for name in self.options if name not in allowed]:
+            raise InvalidSetting(f'An option of TASKS["{alias}"]', unknown[0], f"one of {', '.join(allowed)}")
+        self.modules = self.options.get("MODULES", [])
+        if not isinstance(self.modules, list | tuple):
+            raise InvalidSetting("MODULES", self.modules, "a list of module names")
+        self.defaults = {name: self.options.get(name.upper(), value) for name, value in DEFAULT_OPTIONS.items()}
+        _build_handler(alias, print, **self.defaults)  # Validates the values.
+
+    def validate_task(self, task: Task[..., Any]) -> None:
+        """Django calls this for each definition of a task, which is the only chance to learn about it."""
+        super().validate_task(task)
+        register(task)
+
+    def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+        self.validate_task(task)
+        now = timezone.now()
+        result = _build_result(task, "", args, kwargs, enqueued_at=now)  # Applies Django's rules for arguments.
+        runner = register(task)
+        message = NewMessage(
+            type=task.module_path if self.alias == runner.alias else f"{task.module_path}@{self.alias}",
+            payload={"args": result.args, "kwargs": result.kwargs},
+            parameters=runner.parameters,
+            headers={"task-backend": self.alias, "task-queue": task.queue_name},
+            delay=max((task.run_after or now) - now, timedelta(0)),
+        )
+        (receipt,) = queues.send_many([message])
+        if runner.is_late:
+            log.warning("task_not_imported_by_workers", task=task.module_path, hint=IMPORT_HINT)
+        _update(result, id=str(receipt.message_id))
+        signals.task_enqueued.send_robust(type(self), task_result=result)
+        return result
+
+    def check(self, **_: Any) -> list[checks.CheckMessage]:
+        if not apps.is_installed("queues"):
+            return [checks.Error('The task backend needs "queues" in INSTALLED_APPS.', id="queues.E006")]
+        messages: list[checks.CheckMessage] = []
+        if len(self.queues) != 1:
+            message = f"The task backend {self.alias!r} accepts several queue names, but every worker runs all of them."
+            hint = "Each task already has its own threads. If the names are only labels, silence this check."
+            messages.append(checks.Warning(message, hint=hint, id="queues.W008"))
+        if urlconf := getattr(settings, "ROOT_URLCONF", None):
+            import_module(urlconf)  # Finds the tasks that only views import.
+        for name in registry.types():
+            if (runner := _get_runner(name)) and runner.is_late and name == runner.task.module_path:
+                message = f"Workers may not find the task {name}, because it is not imported when Django starts."
+                if runner.alias == self.alias:
+                    messages.append(checks.Warning(message, hint=IMPORT_HINT, id="queues.W009"))
+        return messages
+
+
+class TaskRunner:
+    """The handler of one task on one backend. `is_late` means that the task was defined after Django had started."""
+
+    def __init__(self, task: Task[..., Any], backend: QueuesBackend, *, is_late: bool) -> None:
+        update_wrapper(self, task.func, updated=())
+        self.task, self.alias, self.sender, self.is_late = task, backend.alias, type(backend), is_late
+        self.backend_settings = task_backends.settings
+        self.options = backend.defaults | _get_options(task)
+        self.parameters = describe_parameters(task.func, skip=1 if task.takes_context else 0)
+
+    def __call__(self, message: Message) -> object:
+        from queues.heartbeat import get_instance  # Tasks can be defined before models can be imported.
+
+        match message.payload:
+            case {"args": list(args), "kwargs": dict(kwargs)}:
+                pass
+            case _:
+                raise Terminal('The payload of a task must be an object with the list "args" and the object "kwargs".')
+        task, now = self.task, timezone.now()
+        queue_name = message.headers.get("task-queue", task.queue_name)
+        if (self.alias, queue_name) != (task.backend, task.queue_name):
+            with suppress(InvalidTask):  # The queue name may have been removed from the settings since.
+                task = task.using(backend=self.alias, queue_name=queue_name, priority=0)
+        result = _build_result(task, str(message.id), args, kwargs, enqueued_at=message.meta.sent_at)
+        # Django counts attempts by their workers. Those of earlier attempts are only in the delivery log.
+        worker_ids = ["unknown"] * (message.meta.attempts - 1) + [str(get_instance().id)]
+        _update(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=worker_ids)
+        signals.task_started.send_robust(self.sender, task_result=result)
+
+        args = [TaskContext(task_result=result), *result.args] if task.takes_context else result.args
+        try:
+            value = call(lambda _: task.func(*args, **result.kwargs), None)
+        except Delay:
+            self.finish(result, TaskResultStatus.READY)
+            raise
+        except BaseException as error:
+            path = f"{type(error).__module__}.{type(error).__qualname__}"
+            result.errors.append(TaskError(exception_class_path=path, traceback="".join(format_exception(error))))
+            self.finish(result, TaskResultStatus.FAILED)
+            raise
+        _update(result, _return_value=value)  # Django has no public way for a backend to set this.
+        if self.options["atomic"]:
+            transaction.on_commit(partial(self.finish, result, TaskResultStatus.SUCCESSFUL))
+        else:
+            self.finish(result, TaskResultStatus.SUCCESSFUL)
+        return value
+
+    def finish(self, result: TaskResult[..., Any], status: TaskResultStatus) -> None:
+        _update(result, status=status, finished_at=timezone.now())
+        # A broken receiver must neither hide the task's error nor make a successful task run again.
+        signals.task_finished.send_robust(self.sender, task_result=result)
+
+
+def discover() -> None:
+    """If the project uses this backend, import and register the `tasks` module of each app, and the MODULES."""
+    if not (backends := _get_backends()):
+        return
+    names = [f"{app.name}.tasks" for app in apps.get_app_configs() if module_has_submodule(app.module, "tasks")]
+    for name in [*names, *(name for backend in backends.values() for name in backend.modules)]:
+        for value in list(vars(import_module(name)).values()):
+            # The tasks of other backends can come here with using(). isinstance() would evaluate lazy objects.
+            if issubclass(type(value), Task):
+                register(value)
+
+
+def register(task: Task[..., Any]) -> TaskRunner:
+    """Register a task's handlers unless that is done, and return the runner for the backend of its definition.
+
+    That runner handles the type `task.module_path`. With several backends, `using(backend=...)` can choose the options
+    of another, so there is also a type `<path>@<alias>` for each.
+    """
+    path, is_late = task.module_path, apps.ready
+    if (known := _get_runner(path)) and known.task.func is task.func:
+        if (task.takes_context, _get_options(task)) != (known.task.takes_context, _get_options(known.task)):
+            raise InvalidTask(f"{path} is already a task with other options. Define another function.")
+        if known.backend_settings is task_backends.settings:
+            return known
+        task, is_late = known.task, known.is_late  # A test has overridden the TASKS setting.
+
+    backends = _get_backends()
+    runners = {path: TaskRunner(task, backends.get(task.backend) or next(iter(backends.values())), is_late=is_late)}
+    if len(backends) > 1:
+        runners |= {f"{path}@{alias}": TaskRunner(task, each, is_late=is_late) for alias, each in backends.items()}
+    for message_type, runner in runners.items():
+        try:
+            registry.add(_build_handler(message_type, runner, **runner.options))
+        except InvalidSetting as error:
+            raise InvalidTask(f"{path}: {error}") from error
+    return runners[path]
+
+
+def _get_backends() -> dict[str, QueuesBackend]:
+    backends = {}
+    for alias in task_backends:
+        with suppress(InvalidTaskBackend):  # Django's system check reports it.
+            if isinstance(backend := task_backends[alias], QueuesBackend):
+                backends[alias] = backend
+    return backends
+
+
+def _get_runner(message_type: str) -> TaskRunner | None:
+    handler = registry.get(message_type)
+    return handler.function if handler and isinstance(handler.function, TaskRunner) else None
+
+
+def _get_options(task: Task[..., Any]) -> dict[str, Any]:
+    return {name: value for name in DEFAULT_OPTIONS if (value := getattr(task, name, UNSET)) is not UNSET}
+
+
+def _build_handler(message_type: str, function: Any, *, time_limit: Any, atomic: Any, **options: Any) -> Handler:
+    if not isinstance(atomic, bool):
+        raise InvalidSetting("atomic", atomic, "True or False")
+    if time_limit is not None and type(time_limit) not in (int, float):
+        raise InvalidSetting("time_limit", time_limit, "a number of seconds")
+    limit = None if time_limit is None else timedelta(seconds=time_limit)
+    options["is_repeatable"] = options["max_attempts"] != 1
+    return Handler(type=message_type, function=function, time_limit=limit, atomic=atomic, **options)
+
+
+def _build_result(task: Task[P, R], result_id: str, args: Any, kwargs: Any, *, enqueued_at: Any) -> TaskResult[P, R]:
+    return TaskResult(
+        task=task,
+        id=result_id,
+        status=TaskResultStatus.READY,
+        enqueued_at=enqueued_at,
+        started_at=None,
+        last_attempted_at=None,
+        finished_at=None,
+        args=args,
+        kwargs=kwargs,
+        backend=task.backend,
+        errors=[],
+        worker_ids=[],
+    )
+
+
+def _update(result: TaskResult[..., Any], **values: object) -> None:
+    """Change a result as Django's own backends do. It is frozen only for its users."""
+    for name, value in values.items():
+        object.__setattr__(result, name, value)
