@@ -262,7 +262,7 @@ def postpone_letters_in_runs(ids: Sequence[UUID], now: datetime) -> list[UUID]:
     )
     items = RecoveryItem.objects.filter(is_active, dead_letter_id__in=ids, state=ItemState.WAITING)
     # A run skips a letter that has changed since it joined.
-    version = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")).values("row_version")
+    version = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")).values("row_version")[:1]
     in_runs = set(items.filter(row_version=Subquery(version)).values_list("dead_letter_id", flat=True))
     DeadLetter.objects.filter(pk__in=in_runs).update(next_recovery_at=now + RECHECK_DELAY)
     return [letter_id for letter_id in ids if letter_id not in in_runs]
