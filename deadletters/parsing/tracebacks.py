@@ -20,7 +20,7 @@ _OTHER_LIBRARY_PATH = re.compile(r"[\\/](?:node_modules|vendor|gems|pkg[\\/]mod)
 _MAX_FRAME_LENGTH = 1_000
 _LIBRARY_PATH = re.compile(
     r"site-packages|dist-packages|[\\/]lib\d*[\\/]python\d|^<"
-    r"|[\\/]queues[\\/](?:drainer[\\/]|perspectives\.py|core[\\/]calling\.py)"
+    r"|[\\/]queues[\\/](?:drainer[\\/]|perspectives\.py|task_backend\.py|core[\\/]calling\.py)"
 )
 _HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):$")
 _REPEATED_FRAME = re.compile(r"\s*\[Previous line repeated \d+ more times?\]$")

@@ -54,7 +54,7 @@ MAX_COUNTED = 10_000
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
 _CAUSE_LABELS = {
     "attempts_exhausted": gettext_lazy("All delivery attempts failed."),
-    "terminal": gettext_lazy("The handler reported a permanent failure."),
+    "terminal": gettext_lazy("The failure counts as permanent, so it was not retried."),
     "delay_cap": gettext_lazy("The handler delayed the message too many times."),
     "worker_lost": gettext_lazy("The worker was lost too many times while handling the message."),
     "no_handler": gettext_lazy("No running worker handles this message type."),

@@ -42,6 +42,7 @@ def test_an_unmodified_task_fails_and_is_recovered_from_its_page(new_host, chrom
     page.locator("[data-row]").get_by_role("link", name="KeyError").click()
     expect(page.locator("#task")).to_contain_text('charge_order(order_id=42, currency="CHF")')
     expect(page.get_by_role("main")).to_contain_text("KeyError: 'CHF'")
+    expect(page.get_by_text("task_backend.py").filter(visible=True)).to_have_count(0)  # They are library frames.
     page.get_by_role("button", name="Recover", exact=True).click()
 
     recovered = [(RecoveryStatus.RECOVERED,)]

@@ -27,7 +27,7 @@ _LIBRARY_PATH = re.compile(
     r"[\\/](?:site|dist)-packages[\\/]"
     r"|[\\/]lib(?:64)?[\\/]python\d[\d.]*t?[\\/]"
     r"|[\\/]Python\d+[\\/]Lib[\\/]"
-    r"|(?:^|[\\/])queues[\\/](?:core|drainer|store|transports)(?:[\\/]|\.py)"
+    r"|(?:^|[\\/])queues[\\/](?:core|drainer|store|task_backend|transports)(?:[\\/]|\.py)"
     r"|(?:^|[\\/])deadletters.common[\\/]"
     r"|^<"
 )

@@ -219,7 +219,17 @@ def test_positional_arguments_are_masked_and_become_subjects_by_name(admin_clien
     pages.append(admin_client.get(reverse("deadletters:letter_detail", args=[letter.pk])).text)
 
     assert [("424242" in page, password in page) for page in pages] == [(True, False)] * 2
-    assert list(letter.subjects.values_list("subject_type", "subject_id")) == [("order", "424242")]
+    assert list(letter.subjects.values_list("type", "id")) == [("order", "424242")]
+
+
+def test_exported_letter_can_be_replayed(admin_client, tmp_path):
+    task(sign_in, takes_context=True).enqueue(42, password=None)
+    testing.drain()
+    response = admin_client.get(reverse("deadletters:letter_export", args=[DeadLetter.objects.get().pk]))
+    (tmp_path / "letter.json").write_bytes(response.getvalue())
+
+    with pytest.raises(LookupError, match="broken"):
+        testing.replay(tmp_path / "letter.json")
 
 
 def test_payload_that_is_not_a_call_is_dead_lettered_at_once():
