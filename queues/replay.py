@@ -21,6 +21,7 @@ from django.utils.module_loading import autodiscover_modules
 from kombu import compression, serialization
 
 from deadletters.common import typed_json
+from deadletters.common.calls import get_parameters, read_arguments
 from deadletters.common.introspect import class_name
 from deadletters.common.json_view import OMITTED
 from queues import hooks
@@ -58,6 +59,7 @@ class Replay:
         name: The message type or task name.
         error: The letter's masked error text.
         masked: JSON Pointers to the values in the export that the code receives masked or not at all.
+        argument_names: The names of a task's arguments, by the same pointers.
         warnings: Sentences about other differences from the original message.
         is_atomic: In production, the call runs in a transaction.
         time_limit: In seconds. `timeout_error` is the exception for exceeding it.
@@ -66,6 +68,7 @@ class Replay:
     name: str
     error: str
     masked: list[str]
+    argument_names: Mapping[str, str]
     warnings: list[str]
     function: Callable[[], object]
     is_atomic: bool
@@ -90,7 +93,9 @@ class Replay:
 
     def describe_differences(self) -> list[str]:
         """Return sentences that say how the replayed message differs from the original."""
-        masked = f"These values were masked, so the code receives {MASK} in their place: {', '.join(self.masked)}"
+        names = self.argument_names
+        labels = [f"{pointer} ({names[pointer]})" if names.get(pointer) else pointer for pointer in self.masked]
+        masked = f"These values were masked, so the code receives {MASK} in their place: {', '.join(labels)}"
         return [masked, *self.warnings] if self.masked else self.warnings
 
 
@@ -133,7 +138,13 @@ def load_replay(
         if letter.get("payload_is_decoded"):
             warnings.append(f"The payload is a decoded view, in which types may differ. {_USE_PAYLOAD}.")
 
-    common: dict[str, Any] = {"error": letter.get("error") or "", "masked": masked, "warnings": warnings}
+    arguments = read_arguments(letter["payload"], get_parameters(_get_object(letter, "metadata"))) or []
+    common: dict[str, Any] = {
+        "error": letter.get("error") or "",
+        "masked": masked,
+        "argument_names": {f"/payload{argument.pointer}": argument.name for argument in arguments},
+        "warnings": warnings,
+    }
     if letter["source"] in ("inbox", "perspectives") or not is_task(headers, letter["payload"]):
         return Replay(**common, **_prepare_handler(letter, body, headers))
     if not payload_path:

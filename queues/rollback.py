@@ -11,6 +11,8 @@ from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transacti
 from django.db.backends.signals import connection_created
 
 _COMMIT = re.compile(r"\s*(COMMIT|END|ROLLBACK(?!\s+TO)|ABORT)\b", re.IGNORECASE)
+_FAIL_ON_COMMIT = "DECLARE replay CURSOR WITH HOLD FOR SELECT current_setting('A replay cannot commit.')"
+"""PostgreSQL runs this query when the transaction commits, and it fails. That covers commits that `_COMMIT` misses."""
 _SAVEPOINT = re.compile(r"\s*(SAVEPOINT|RELEASE|ROLLBACK\s+TO)\b", re.IGNORECASE)
 
 
@@ -27,6 +29,9 @@ def roll_back_writes(*, is_atomic: bool) -> Iterator[None]:
         expects_autocommit = not (is_atomic and connection.alias == DEFAULT_DB_ALIAS and connection in own)
         atomic = transaction.atomic(connection.alias)
         atomic.__enter__()
+        if connection.vendor == "postgresql":
+            with connection.cursor() as cursor:
+                cursor.execute(_FAIL_ON_COMMIT)
         depth = len(connection.savepoint_ids) if expects_autocommit else None
         stack.enter_context(connection.execute_wrapper(partial(_execute, depth)))
         return atomic

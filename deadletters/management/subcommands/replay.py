@@ -8,9 +8,12 @@ from itertools import zip_longest
 from typing import Any
 from uuid import UUID
 
-from deadletters.common.failures.failure import attribution
+from django.db import connections
+
+from deadletters.common.failures.failure import Failure, attribution
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
 from deadletters.parsing.stack_traces import clean_error_text, parse_error_text
+from deadletters.parsing.stack_traces.python import starts_with_summary
 from queues.core.exceptions import CannotReplay, NoHandler
 from queues.core.redaction import MASK, mask_text
 from queues.replay import Replay, load_replay
@@ -19,9 +22,11 @@ from queues.rollback import check_deferred_constraints, roll_back_writes
 EXIT_CODES = {"succeeded": SUCCESS, "failed_same": FAILURE, "failed_differently": 3}
 
 _DURABLE_ERROR = "RuntimeError: A durable atomic block cannot be nested"
-_COMPARED_WORDS = 20
-_VARIABLE_WORD = re.compile(r"[\d/\\]")
-"""Numbers, IDs, times and paths can differ between two runs."""
+_COMPARED_WORDS = 100
+_COMPARED_WORDS_OF_SUMMARY = 20
+"""A list export has only the start of the error's first line."""
+_VARIABLE_TEXT = re.compile(r"^.*[/\\].*|\b(?=[\w-]*\d)[\w-]{10,}|\b(?:0x)?[a-f]*\d[\da-f]*\b|\d+")
+"""Paths, IDs and numbers, which can differ between two runs."""
 
 
 def register(subparsers: Any) -> None:
@@ -74,7 +79,7 @@ def _run(context: Context, replay: Replay) -> str | None:
         try:
             replay.run(has_time_limit=not context.options.pdb)
             check_deferred_constraints()
-        except (KeyboardInterrupt, BdbQuit) as exc:
+        except BdbQuit as exc:
             raise UsageError("Cancelled.") from exc
         except BaseException as exc:  # As in a worker, SystemExit is a failure like any other.
             error = mask_text(attribution(exc).text)
@@ -84,8 +89,15 @@ def _run(context: Context, replay: Replay) -> str | None:
                     "Run the file in a test instead, with queues.testing.replay()."
                 ) from exc
             context.write_message(mask_text("".join(traceback.format_exception(exc))))
+            if any(connection.closed_in_transaction for connection in connections.all()):
+                context.write_message(
+                    "The database connection was closed, and a replay cannot reopen it. If the code calls "
+                    "close_old_connections() or connection.close(), skip that call while you replay."
+                )
             if context.options.pdb:
                 pdb.post_mortem(exc.__traceback__)
+            if isinstance(exc, KeyboardInterrupt):  # The traceback has shown where the code hangs.
+                raise UsageError("Cancelled.") from exc
             return error
     return None
 
@@ -97,10 +109,19 @@ def is_same_failure(error: str, original: str) -> bool:
     they ignore the message, which is often the only sign of progress within a function.
     """
     new, old = (parse_error_text(clean_error_text(text))[0] for text in (error, original))
+    if all(exception.type.endswith("TimeLimitExceeded") for exception in (new, old)):
+        return True  # A worker interrupts the code at any line, and a replay lets it finish.
+    if old.frames and starts_with_summary(original):  # The parser keeps only the first line of a message.
+        messages = [Failure.from_stored(text, None).message.split()[:_COMPARED_WORDS] for text in (error, original)]
+    else:
+        messages = [exception.message.split()[:_COMPARED_WORDS_OF_SUMMARY] for exception in (new, old)]
     functions = {exception.frames[0].rpartition("/")[2] for exception in (new, old) if exception.frames}
-    words = zip_longest(*(exception.message.split()[:_COMPARED_WORDS] for exception in (new, old)), fillvalue="")
     return (
         (new.type, new.code) == (old.type, old.code)
-        and all(a == b or MASK in a + b or (_VARIABLE_WORD.search(a) and _VARIABLE_WORD.search(b)) for a, b in words)
+        and all(_is_same_word(*words) for words in zip_longest(*messages, fillvalue=""))
         and (len(functions) == 1 or not old.frames)
     )
+
+
+def _is_same_word(new: str, old: str) -> bool:
+    return MASK in new + old or _VARIABLE_TEXT.sub("0", new[:200]) == _VARIABLE_TEXT.sub("0", old[:200])

@@ -14,9 +14,9 @@ from uuid import uuid4
 import pytest
 from asgiref.sync import sync_to_async
 from celery import current_app
-from celery.exceptions import Reject
+from celery.exceptions import Reject, SoftTimeLimitExceeded
 from django.contrib.auth.models import Group, User
-from django.db import IntegrityError, connection, connections, transaction
+from django.db import IntegrityError, close_old_connections, connection, connections, transaction
 from django.urls import reverse
 from kombu import compression, serialization
 
@@ -144,6 +144,23 @@ def test_debugger_sees_the_failing_frame_and_its_writes(replay_function, monkeyp
     assert "('CHF', 1)" in capsys.readouterr().out
 
 
+def test_interrupt_opens_the_debugger_where_the_code_hangs(replay_function, monkeypatch, capsys):
+    def hang(message):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("sys.stdin", io.StringIO("p message.type\nq\n"))
+    result = replay_function(hang, "--pdb")
+
+    assert (result.code, "in hang" in result.err, "'test.N'" in capsys.readouterr().out) == (2, True, True)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_closed_connection_is_explained(replay_function):
+    result = replay_function(lambda message: (close_old_connections(), Group.objects.count()), atomic=False)
+
+    assert (result.code, "close_old_connections()" in result.err.splitlines()[-1]) == (3, True)
+
+
 def write_durably(message):
     with transaction.atomic(durable=True):
         Group.objects.create(name="written")
@@ -172,6 +189,16 @@ def commit(message):
     connection.cursor().execute("commit")
 
 
+def commit_in_script(message):
+    Group.objects.create(name="written")
+    connection.cursor().execute("BEGIN; SELECT 1; COMMIT")
+
+
+def commit_through_driver(message):
+    Group.objects.create(name="written")
+    connection.connection.commit()
+
+
 def violate_deferred_constraint(message):
     User.groups.through.objects.create(user_id=0, group_id=0)
 
@@ -190,6 +217,8 @@ def exit_after_write(message):
         (write_durably, {}, "durable"),
         (write_in_thread, {"atomic": False}, "Succeeded"),
         (commit, {"atomic": False}, "TransactionManagementError"),
+        (commit_in_script, {"atomic": False}, "Failed"),
+        (commit_through_driver, {}, "cannot commit"),
         (violate_deferred_constraint, {}, "IntegrityError"),
         (exit_after_write, {}, "SystemExit"),
         (lambda message: threading.Event().wait(0.002), {"time_limit": 0.001}, "TimeLimitExceeded"),
@@ -297,6 +326,22 @@ def test_rejected_task_is_a_failure(task_letter, export):
     assert (result.code, "Reject" in result.out) == (3, True)
 
 
+def test_task_that_exceeds_its_time_limit_again_fails_in_the_same_way(task_letter, export):
+    with pytest.raises(SoftTimeLimitExceeded) as raised:
+        raise SoftTimeLimitExceeded
+    path = export(task_letter(plain_task, (), soft_time_limit=1e-9), error=attribution(raised.value).text)
+    RATES.update(CHF=2, fee=3)
+
+    assert run("replay", path).code == 1
+
+
+def test_masked_positional_argument_is_named(task_letter, export):
+    letter = task_letter(plain_task, ("ann", SECRET))
+    DeadLetter.objects.update(metadata=json.loads(letter.metadata) | {"parameters": "user, password"})
+
+    assert "/payload/0/1 (password)" in run("replay", export(letter)).err
+
+
 class MakesDirectory:
     def __reduce__(self):
         return os.mkdir, ("unpickled",)
@@ -379,6 +424,11 @@ def trace(summary, path="/app/tasks.py", function="charge"):
         (trace("ValueError: a"), trace("TypeError: a"), False),
         (trace("ValueError: a b"), trace("ValueError: a"), False),
         (trace("ValueError"), "", False),
+        (trace(f"OSError: ch_3Nq8xLk2Ab {uuid4()} 0x7fa"), trace(f"OSError: ch_9ZzT41mmQp {uuid4()} 0x1b"), True),
+        (trace("KeyError: 'line1'"), trace("KeyError: 'sha256'"), False),
+        (trace(f"ValueError: {'a ' * 30}b"), trace(f"ValueError: {'a ' * 30}c"), False),
+        (trace("ValueError: invalid\namount"), trace("ValueError: invalid\ncurrency"), False),
+        (trace("ValueError: invalid\namount"), "ValueError: invalid", True),
     ],
 )
 def test_comparison_of_failures(error, original, is_same):
