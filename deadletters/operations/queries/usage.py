@@ -6,11 +6,11 @@ from django.db.models import Q
 from django.db.models.functions import Now
 
 from deadletters.core.sections import load_section
-from queues import stats
 from queues.conf import conf
 from queues.core.registry import registry
 from queues.core.sources import SOURCES
 from queues.models import Source, SourcePause
+from queues.store.counters import get_counters
 
 
 def list_shown_queues() -> Sequence[str]:
@@ -26,7 +26,7 @@ def list_shown_queues() -> Sequence[str]:
 
 
 def _list_active_queues() -> Sequence[str]:
-    counters = stats.get_counters()
+    counters = get_counters()
     if any(counters[source].sent for source in SOURCES if source != Source.OUTBOX):
         return SOURCES  # The handlers are in another project.
     paused = set(SourcePause.objects.filter(Q(until=None) | Q(until__gt=Now())).values_list("source", flat=True))

@@ -291,7 +291,7 @@ def test_edit_from_stdin(set_stdin):
     ("text", "args", "error_hint"),
     [
         ("{", ["--comment=x"], "line 1"),
-        ("{}", [], "reason"),
+        ("{}", [], "comment"),
     ],
 )
 def test_invalid_edit_is_a_usage_error(set_stdin, text, args, error_hint):
