@@ -28,6 +28,7 @@ from deadletters.client.attempts import Attempt, ObservedTrace, Outcome, Report,
 from deadletters.client.capture import Capture, describe_decode_error
 from deadletters.client.messages import ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.client.reporter import Dashboard, Reporter
+from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.failures.tracebacks import format_summary
@@ -285,6 +286,7 @@ def _describe_error(error: BaseException, trace: str = "") -> Outcome:
     if isinstance(error, Terminated | TimeLimitExceeded | WorkerLostError):
         # The traceback would show the pool's supervisor.
         return replace(outcome, failure=Failure(message=format_summary(error)), warnings=(UNKNOWN_OUTCOME_WARNING,))
+    trace = remove_quoted_arguments(trace or "")
     return replace(outcome, failure=replace(outcome.failure, trace=trace)) if trace and outcome.failure else outcome
 
 

@@ -9,12 +9,14 @@ import inspect
 import re
 import sys
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from itertools import chain, islice, repeat
 from typing import Any, NamedTuple
 
 MAX_PARAMETERS_LENGTH = 5_000
 _MAX_NAME_LENGTH = 100
 _LINKED_TASK = re.compile(r"; ([\w.:/ -]{1,200})\(([^;()]*)\)")
+_QUOTED_ARGUMENTS = re.compile(r"(Can\\*'t retry .{1,300}?\]) args:.*", re.DOTALL)
 
 
 class Argument(NamedTuple):
@@ -99,6 +101,14 @@ def name_arguments(payload: Any, parameters: str) -> dict[str, Any]:
     return collected | values
 
 
-def _split(parameters: str) -> list[str]:
+def remove_quoted_arguments(error: str) -> str:
+    """Cut the arguments off Celery's MaxRetriesExceededError. It omits their names, so they could not be masked."""
+    return _QUOTED_ARGUMENTS.sub(r"\1", error)
+
+
+@lru_cache(maxsize=32)  # A body can have thousands of calls of one task.
+def _split(parameters: str) -> tuple[str, ...]:
     names = (name.strip() for name in parameters[:MAX_PARAMETERS_LENGTH].partition(";")[0].split(","))
-    return [name if name.removeprefix("*").isidentifier() and len(name) <= _MAX_NAME_LENGTH else "" for name in names]
+    return tuple(
+        name if name.removeprefix("*").isidentifier() and len(name) <= _MAX_NAME_LENGTH else "" for name in names
+    )

@@ -195,6 +195,17 @@ class _Walker:
             # Celery may prepend a result, or for an error callback the request, the exception and the traceback.
             for skip in (0,) if members.get("immutable") is True else (0, 1, 3):
                 self.mark_arguments(pairs, self.linked_parameters[task], skip)
+        elif type(members.get("it")) in (list, tuple):
+            self.mark_mapped_arguments(dict(_get_pairs(task)).get("task"), members["it"])
+
+    def mark_mapped_arguments(self, task: Any, rows: Sequence[Any]) -> None:
+        """Find the secrets in the rows of Celery's `starmap` and `chunks`, or in the single arguments of its `map`."""
+        if isinstance(task, str) and (parameters := self.linked_parameters.get(task)):
+            first_name = name_positions(parameters, 1)[0].lstrip("*")
+            for index, row in enumerate(rows):
+                self.mark_arguments([("args", row)], parameters)
+                if find_secret_keys([(first_name, _unwrap(row))]):
+                    self.secret_arguments.setdefault(id(rows), (rows, set()))[1].add(index)
 
     def visit(self, value: Any, depth: int = 0, *, is_secret: bool = False) -> Any:
         if is_secret:

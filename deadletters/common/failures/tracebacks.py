@@ -8,6 +8,7 @@ import traceback
 from collections.abc import Sequence
 from types import FrameType, TracebackType
 
+from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.chain import WrapperError, walk
 from deadletters.common.failures.codes import get_error_code
 from deadletters.common.introspect import as_plain_str, class_name, qualified_name, safe_getattr, safe_isinstance
@@ -28,7 +29,7 @@ def format_summary(exc: BaseException) -> str:
     A wrapper such as `Terminal(exc)` is summarized as the exception that it wraps.
     """
     exc = _unwrap(exc)
-    code, text = get_error_code(exc), safe_str(exc)
+    code, text = get_error_code(exc), remove_quoted_arguments(safe_str(exc))
     head = _OMITTED_MODULE.sub("", qualified_name(type(exc))) + (f" [{code}]" if code else "")
     return f"{head}: {text}" if text else head
 

@@ -5,8 +5,10 @@ from functools import wraps
 
 import pytest
 from celery import Celery, Task
+from celery.exceptions import ChordError
 
 from deadletters.client.capture import _describe_parameters
+from deadletters.client.worker import _describe_error
 from deadletters.common.calls import get_parameters, name_arguments
 from queues.core.masking import mask, mask_json
 
@@ -56,6 +58,37 @@ def test_arguments_of_linked_tasks_are_masked(app):
     text = mask_json(json.dumps(body), parameters=parameters).text
     assert SECRET not in text
     assert "ann" in text
+
+
+def test_arguments_of_mapped_tasks_are_masked(app):
+    @app.task(shared=False)
+    def login(user, password): ...
+
+    @app.task(shared=False)
+    def revoke(api_key): ...
+
+    rows = [("ann", SECRET)]
+    for signature in (login.starmap(rows), login.chunks(rows, 1), revoke.map([SECRET])):
+        for body in ([[], signature.kwargs, {}], [[], {}, {"chain": [signature]}]):
+            text = mask_json(json.dumps(body), parameters=_describe_parameters(app, signature.task, body)).text
+
+            assert SECRET not in text
+            assert ("ann" in text) == (signature.task != "celery.map")
+
+
+@pytest.mark.parametrize("user", ["ann", "'\"", "x" * 10_000], ids=["plain", "quotes", "long"])
+def test_arguments_that_celery_quotes_in_an_error_are_left_out(app, user):
+    @app.task(name="shop.login", shared=False, bind=True, max_retries=0)
+    def login(task, password, user):
+        raise task.retry()
+
+    result = login.apply([SECRET, user], task_id="1")
+    chord_error = ChordError(f"Dependency 1 raised {result.result!r}")
+
+    for error, trace in ((result.result, ""), (result.result, result.traceback), (chord_error, "")):
+        text = _describe_error(error, trace).failure.text
+        assert SECRET not in text
+        assert "retry shop.login[1]" in text
 
 
 def test_body_that_contains_itself_is_searched_within_bounds(app):
