@@ -121,7 +121,7 @@ class LetterFilter(TimeRangeFilter):
     reason: str = term(ReasonField(label=_("Reason"), help_text=_("Failure reason")))
     cause: str = term(CodeField(CAUSES, label=_("Cause"), help_text=_("Why the queue stopped retrying")))
     source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
-    destination: str = term(TextField(label=_("Destination"), help_text=_("Outbox destination"), max_length=MAX_NAME))
+    destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))
     perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
     stream: str = term(IdField(label=_("Stream"), help_text=_("Stream ID")))
     subject: str = term(

@@ -10,6 +10,7 @@ from uuid import UUID
 
 from django.db import connections
 
+from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
 from deadletters.parsing.stack_traces import clean_error_text, parse_error_text
@@ -112,7 +113,8 @@ def is_same_failure(error: str, original: str) -> bool:
     if all(exception.type.endswith("TimeLimitExceeded") for exception in (new, old)):
         return True  # A worker interrupts the code at any line, and a replay lets it finish.
     if old.frames and starts_with_summary(original):  # The parser keeps only the first line of a message.
-        messages = [Failure.from_stored(text, None).message.split()[:_COMPARED_WORDS] for text in (error, original)]
+        summaries = (remove_quoted_arguments(Failure.from_stored(text, None).message) for text in (error, original))
+        messages = [summary.split()[:_COMPARED_WORDS] for summary in summaries]
     else:
         messages = [exception.message.split()[:_COMPARED_WORDS_OF_SUMMARY] for exception in (new, old)]
     functions = {exception.frames[0].rpartition("/")[2] for exception in (new, old) if exception.frames}

@@ -10,6 +10,7 @@ from celery.exceptions import ChordError
 from deadletters.client.capture import _describe_parameters
 from deadletters.client.worker import _describe_error
 from deadletters.common.calls import get_parameters, name_arguments
+from deadletters.management.subcommands.replay import is_same_failure
 from queues.core.masking import mask, mask_json
 
 SECRET = "hunter" + "2"
@@ -89,6 +90,9 @@ def test_arguments_that_celery_quotes_in_an_error_are_left_out(app, user):
         text = _describe_error(error, trace).failure.text
         assert SECRET not in text
         assert "retry shop.login[1]" in text
+
+    new = _describe_error(result.result).failure.text
+    assert is_same_failure(new, new.replace("login[1]", "login[1] args:(1,) kwargs:{}"))  # From an older worker.
 
 
 def test_body_that_contains_itself_is_searched_within_bounds(app):
