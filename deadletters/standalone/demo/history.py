@@ -18,6 +18,7 @@ from django.db.models.functions import Now
 from deadletters.audit.log import Actor, record_many
 from deadletters.client.brokers import describe_broker
 from deadletters.client.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
+from deadletters.common.calls import describe_parameters
 from deadletters.connectors.base import Batch, ImportedMessage
 from deadletters.connectors.importer import store_records
 from deadletters.connectors.registry import get_connectors
@@ -37,6 +38,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunKind,
     RunState,
+    SubjectRule,
 )
 from deadletters.parsing.fingerprints import compute_fingerprint
 from deadletters.recovery.plan import Plan
@@ -205,6 +207,9 @@ def create_history() -> int:
             _recover(group, incident, letter_ids, [order for order, _ in failures], now)
 
     if connector := get_connectors().get("celery"):
+        SubjectRule.objects.get_or_create(
+            subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
+        )
         orders = _generate_failures(TASK_INCIDENT, random, now)
         store_records(connector, Batch(messages=[_fail_task(order, failed_at, now) for order, failed_at in orders]))
 
@@ -249,6 +254,7 @@ def _fail_task(order: dict[str, Any], failed_at: datetime, now: datetime) -> Imp
     return ImportedMessage(
         type=book_revenue.name,
         identity=task_id,
+        parameters=describe_parameters(book_revenue.run),
         body=json.dumps(message.body).encode(),
         headers={name: value for name, value in message.headers.items() if name not in ARGUMENT_HEADERS},
         properties={

@@ -6,7 +6,16 @@ import pytest
 from django.db.models import Max, Min
 
 from deadletters.letters import services
-from deadletters.models import DeadLetter, FailureGroup, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import (
+    DeadLetter,
+    DeadLetterSubject,
+    FailureGroup,
+    ItemState,
+    RecoveryItem,
+    RecoveryRun,
+    RecoveryStatus,
+    RunState,
+)
 from deadletters.standalone.demo.history import INCIDENTS, TASK_INCIDENT, create_history
 from queues.models import InboxMessage
 from queues.testing import drain
@@ -23,7 +32,8 @@ def test_history_spans_a_week_and_can_be_recovered(operator, settings) -> None:
     span = DeadLetter.objects.aggregate(first=Min("dead_lettered_at"), last=Max("dead_lettered_at"))
     assert timedelta(days=6) < span["last"] - span["first"] < timedelta(days=7)
     assert FailureGroup.objects.count() == len(INCIDENTS) + 1
-    assert DeadLetter.objects.filter(source_table="celery").count() == TASK_INCIDENT.count
+    tasks = DeadLetter.objects.filter(source_table="celery")
+    assert DeadLetterSubject.objects.filter(dead_letter_id__in=tasks, type="order").count() == TASK_INCIDENT.count
     assert set(RecoveryRun.objects.values_list("state", flat=True)) == {RunState.FINISHED}
     assert set(RecoveryItem.objects.values_list("state", flat=True)) == {ItemState.RECOVERED, ItemState.FAILED_AGAIN}
     assert not InboxMessage.objects.filter(message_type__startswith="shop.").exists()
