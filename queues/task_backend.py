@@ -94,7 +94,8 @@ class QueuesBackend(BaseTaskBackend):
         if runner.is_late:
             log.warning("task_not_imported_by_workers", task=task.module_path, hint=IMPORT_HINT)
         _update(result, id=str(receipt.message_id))
-        signals.task_enqueued.send_robust(type(self), task_result=result)
+        # send_robust() would hide a database error, and the transaction of the caller would roll back silently.
+        signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:

@@ -13,7 +13,7 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.core.rights import AllowedSources
 from deadletters.erasure.steps import LETTER_TABLES, MAX_LISTED_LETTERS, list_searched_models
 from deadletters.letters.services.purge import IS_LEGALLY_HELD
-from deadletters.models import DeadLetter, Erasure, LegalHold, OperatorAction, RecoveryStatus, SubjectScan
+from deadletters.models import DeadLetter, Erasure, LegalHold, OperatorAction, RecoveryStatus
 from deadletters.models.activity import NAME_PREFIX
 from queues.models import Stream, StreamBlock
 
@@ -75,7 +75,6 @@ NOT_SEARCHED = _(
     " needs the reveal permission for every source."
 )
 SHORT_ID = _("The ID could be an ordinary word or number, so it counts as a mention only next to the subject's type.")
-UNSCANNED = _("Letters that a changed subject rule has not reached yet. Wait until the rule has been applied.")
 ARCHIVES = _("Retention archives, which may contain the subject. Restoring them leaves its letters out.")
 ELSEWHERE = {
     "exports": _("Exports, downloads, log files and notifications that were already sent."),
@@ -171,8 +170,6 @@ def list_unreachable(*, is_distinctive: bool) -> Iterator[Kept]:
     """List what no erasure can reach or count."""
     if not is_distinctive:
         yield Kept(code="short_id", reason=str(SHORT_ID))
-    if SubjectScan.objects.exists():
-        yield Kept(code="unscanned", reason=str(UNSCANNED))
     entries: QuerySet[Any] = OperatorAction.objects.alias(prefix=Left("action", NAME_PREFIX))
     entries = entries.filter(prefix="retention")
     yield Kept(code="archives", reason=str(ARCHIVES), count=entries.filter(after__has_key="archive").count() or None)

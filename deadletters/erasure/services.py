@@ -2,7 +2,8 @@
 
 Both services raise:
     PermissionDenied: The user may not purge any of the subject's letters, or the ID is masked and they may not reveal.
-    ValidationError: The subject is invalid, or is under a legal hold (code "legal_hold").
+    ValidationError: The subject is invalid, or is under a legal hold (code "legal_hold"). An erasure also does not
+        start while subject rules of its type are still being applied (code "rules_pending").
 """
 
 import time
@@ -29,12 +30,12 @@ from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.reports import Kept, Report
 from deadletters.erasure.steps import Step, Steps, filter_former_letters, select_letters
-from deadletters.letters import erased
+from deadletters.letters import erased, subject_rules
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, Erasure, LegalHold, Occurrence
 from queues.core.redaction import mask_subject
 
-CONFLICTS = ("legal_hold", "more_letters")
+CONFLICTS = ("legal_hold", "more_letters", "rules_pending")
 """The codes of the validation errors that blame the subject's state rather than the request."""
 MAX_LENGTH = 1_000
 REQUEST_SECONDS = 3
@@ -107,8 +108,14 @@ def erase_subject(
     with statement_timeout(conf().page_timeout_seconds):
         erasure = None if restart else _find_running(user, actor, mentions)
         if erasure is None:
+            erased.lock_erasures(is_restoring=False)
+            last_occurrence_id = Occurrence.objects.aggregate(last=Max("pk", default=0))["last"]
+            # Once the erasure exists, no rule gives its subject to these letters, so it could never find them.
+            if not subject_rules.catch_up(subject_type, REQUEST_SECONDS):
+                problem = _("cannot be erased yet, because subject rules are still being applied. Try again later")
+                raise field_error("subject", problem, code="rules_pending")
             _check_preview(user, mentions, count, unblock_streams=unblock_streams)
-            erasure = _start(user, actor, mentions, reason)
+            erasure = _start(user, actor, mentions, reason, last_occurrence_id)
 
     steps = Steps(erasure, mentions, user=user, reason=reason, unblock_streams=unblock_streams)
     while True:
@@ -179,12 +186,11 @@ def _check_preview(user: Any, mentions: Mentions, count: int | None, *, unblock_
         raise ValidationError({"count": ValidationError(message % {"count": f"{letters:,}"}, code="more_letters")})
 
 
-def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str) -> Erasure:
-    erased.lock_erasures(is_restoring=False)
+def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str, last_occurrence_id: int) -> Erasure:
     erasure = Erasure.objects.create(
         **_identify(user, actor, mentions),
         key_id=erased.get_key_id(erased.get_keys()[0]),
-        last_occurrence_id=Occurrence.objects.aggregate(last=Max("pk", default=0))["last"],
+        last_occurrence_id=last_occurrence_id,
     )
     after = {"erasure": erasure.pk, "subject_type": mentions.redact_comment(mentions.type)[:200]}
     log.record(actor=actor, action="erase_start", after=after, reason=reason)

@@ -13,7 +13,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection, transaction
-from django.db.models import F
+from django.db.models import Exists, F, QuerySet
 from django.forms import model_to_dict
 
 from deadletters.audit import log as audit_log
@@ -25,13 +25,16 @@ from deadletters.core.db import fetch_all
 from deadletters.core.timeouts import statement_timeout
 from deadletters.letters import erased
 from deadletters.letters.masked import mask_letter, read_letters
-from deadletters.models import DeadLetter, DeadLetterSubject, SubjectRule, SubjectScan
+from deadletters.models import DeadLetter, DeadLetterSubject, LetterSearchEntry, SubjectRule, SubjectScan
+from deadletters.models.search import PENDING
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.logs import get_logger
 
 log = get_logger(__name__)
 
 BATCH_SIZE = 200
+MAX_PENDING = 1_000
+"""How many letters `catch_up` takes on."""
 
 # Without its subject, a letter would lose the protection of a legal hold on that subject.
 _DELETE = """
@@ -88,6 +91,23 @@ def continue_scan(seconds: float = 60) -> None:
             this_scan.update(position=done[-1], checked=F("checked") + len(done))
         if not done or time.monotonic() >= deadline:
             return
+
+
+def select_unapplied_rules() -> QuerySet[SubjectRule]:
+    """Return the rules whose subjects may be missing from existing letters: all during a scan, and otherwise none."""
+    return SubjectRule.objects.filter(Exists(SubjectScan.objects.all()))
+
+
+def catch_up(subject_type: str, seconds: float) -> bool:
+    """Apply the rules to the letters that are not indexed yet. Return False if a subject of the type may be missing."""
+    if not SubjectRule.objects.filter(subject_type=subject_type).exists():
+        return True
+    pending = list(
+        LetterSearchEntry.objects.filter(rules_version=PENDING).values_list("pk", flat=True)[: MAX_PENDING + 1]
+    )
+    if len(pending) > MAX_PENDING or SubjectScan.objects.exists():
+        return False
+    return apply_rules(pending, get_rules(), time.monotonic() + seconds).issuperset(pending)
 
 
 def get_rules() -> list[SubjectRule]:

@@ -19,8 +19,8 @@ RULE_POSITION = 1_000_000
 MAX_TYPE_LENGTH = 50
 MAX_EXPRESSION_LENGTH = 200
 MAX_PATTERN_LENGTH = 200
-MAX_COMMAS = 8
-"""Each comma in an expression can double the size of its result, as in `[@, @] | [@, @]`."""
+MAX_DOUBLINGS = 8
+"""Each comma can double the size of a result, as in `[@, @] | [@, @]`. So can each to_string(), by escaping."""
 
 
 class DeadLetterSubject(models.Model):
@@ -101,8 +101,9 @@ def validate_subject_type(subject_type: str) -> None:
 
 
 def validate_expression(expression: str) -> None:
-    if expression.count(",") > MAX_COMMAS:
-        raise ValidationError(_("An expression can have at most %(limit)s commas.") % {"limit": MAX_COMMAS})
+    if expression.count(",") + expression.count("to_string") > MAX_DOUBLINGS:
+        message = _("An expression can have at most %(limit)s commas and to_string() calls in total.")
+        raise ValidationError(message, code="invalid", params={"limit": MAX_DOUBLINGS})
     message = _("This is not a valid JMESPath expression. %(problem)s")
     try:
         compiled = jmespath.compile(expression)

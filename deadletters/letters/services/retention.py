@@ -31,12 +31,14 @@ from deadletters.core.lines import MAX_COST, UnreadableFile, estimate_cost, get_
 from deadletters.filters import STATUSES
 from deadletters.letters import erased
 from deadletters.letters.services.purge import IS_LEGALLY_HELD
+from deadletters.letters.subject_rules import select_unapplied_rules
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
     DeadLetterSubject,
     Disposition,
     Erasure,
+    LegalHold,
     Note,
     Occurrence,
     OperatorAction,
@@ -71,8 +73,11 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
     """Return the letters that retention may delete, by the status names in RETENTION_DAYS.
 
     The period starts when a letter was closed, or when it was restored from an archive, on the database clock.
+    No letter expires while a subject rule that is still being applied could bring it under a legal hold.
     """
     now = database_now()
+    held_types = LegalHold.objects.filter(lifted_at=None).values("subject_type")
+    may_be_held = Exists(select_unapplied_rules().filter(subject_type__in=held_types))
     expired = {}
     for status, days in conf().retention_days.items():
         cutoff = now - timedelta(days=days)
@@ -85,6 +90,7 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
             .exclude(operator_disposition=Disposition.HOLD_INDEFINITELY)
             .exclude(Exists(restored))
             .exclude(IS_LEGALLY_HELD)
+            .exclude(may_be_held)
         )
         if STATUSES[status] == RecoveryStatus.PERMANENTLY_FAILED:
             # A policy may have given up a letter just before its group was held.

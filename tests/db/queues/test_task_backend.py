@@ -12,7 +12,7 @@ if django.VERSION < (6, 0):
 
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group
-from django.db import connection, transaction
+from django.db import IntegrityError, connection, transaction
 from django.tasks import signals, task, task_backends
 from django.tasks.exceptions import InvalidTask
 from django.urls import reverse
@@ -199,14 +199,26 @@ def test_broken_receiver_does_not_fail_the_task():
     def receive(**kwargs):
         raise RuntimeError
 
-    for signal in (signals.task_enqueued, signals.task_started, signals.task_finished):
+    for signal in (signals.task_started, signals.task_finished):
         signal.connect(receive)
     task(create_group).enqueue("task")
     testing.drain()
-    for signal in (signals.task_enqueued, signals.task_started, signals.task_finished):
+    for signal in (signals.task_started, signals.task_finished):
         signal.disconnect(receive)
 
     assert (get_groups(), DeadLetter.objects.count(), InboxMessage.objects.count()) == (["task"], 0, 0)
+
+
+def test_database_error_in_a_receiver_does_not_roll_back_the_caller_silently():
+    def receive(**kwargs):
+        Group.objects.create(name=None)
+
+    signals.task_enqueued.connect(receive)
+    try:
+        with pytest.raises(IntegrityError), transaction.atomic():
+            task(echo).enqueue(1)
+    finally:
+        signals.task_enqueued.disconnect(receive)
 
 
 def test_positional_arguments_are_masked_and_become_subjects_by_name(admin_client, settings):

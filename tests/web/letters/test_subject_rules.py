@@ -1,21 +1,26 @@
 """Subject rules that users create on a letter's page and edit in the admin."""
 
 import json
+from datetime import timedelta
 
 import pytest
 from django.contrib.auth.models import Group
+from django.core.exceptions import ValidationError
 from django.db import connection
 from django.urls import reverse
+from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.erasure.services import erase_subject
 from deadletters.groups import rollup
 from deadletters.letters import search, subject_rules
+from deadletters.letters.services import retention
 from deadletters.models import (
     DeadLetter,
     Erasure,
     LegalHold,
     OperatorAction,
+    RecoveryStatus,
     SourceLimit,
     SubjectCount,
     SubjectRule,
@@ -200,6 +205,51 @@ def test_erasure_finds_the_letters_of_a_rule(lead):
     assert not DeadLetter.objects.exists()
 
 
+def test_erasure_finds_a_letter_that_is_not_indexed_yet(lead):
+    add_rule()
+    create_letter()
+
+    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request", seconds=60)
+
+    assert not DeadLetter.objects.exists()
+
+
+@pytest.mark.parametrize("is_scanning", [True, False], ids=["scan", "backlog"])
+def test_erasure_does_not_start_before_the_rules_of_its_type_are_applied(lead, monkeypatch, is_scanning):
+    add_rule()
+    create_letter()
+    if is_scanning:
+        subject_rules.restart_scan()
+    else:
+        monkeypatch.setattr(subject_rules, "MAX_PENDING", 0)
+    request = {"user": lead, "subject_id": "42", "reason": "request", "seconds": 60}
+
+    with pytest.raises(ValidationError, match="still being applied"):
+        erase_subject(subject_type="order", **request)
+    assert erase_subject(subject_type="customer", **request).state == "finished"
+    subject_rules.continue_scan()
+    search.update_index()
+    assert erase_subject(subject_type="order", **request).letters == 1
+
+
+def test_retention_waits_for_a_rule_that_may_bring_letters_under_a_legal_hold(settings):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "RETENTION_DAYS": {"recovered": 1}}
+    held, _other = create_letter(), create_letter(payload='{"order_id": 7}')
+    long_ago = timezone.now() - timedelta(days=2)
+    DeadLetter.objects.update(
+        recovery_status=RecoveryStatus.RECOVERED, dead_lettered_at=long_ago, recovered_at=long_ago
+    )
+    LegalHold.objects.create(subject_type="order", subject_id="42", reason="audit", placed_by="lea")
+    subject_rules.restart_scan()
+    SubjectRule.objects.create(**RULE)
+
+    list(retention.delete_expired(seconds=60))
+    subject_rules.continue_scan()
+    list(retention.delete_expired(seconds=60))
+
+    assert list(DeadLetter.objects.all()) == [held]
+
+
 def test_team_manages_only_the_rules_of_its_sources(page):
     SourceLimit.objects.create(auth_group_id=Group.objects.get(name="Deadletters Leads").pk, sources=["wh_inbox"])
     own, foreign = create_letter(), create_letter(source_table="wh_outbox")
@@ -219,6 +269,7 @@ def test_admin_previews_without_saving_and_rejects_an_invalid_rule_with_one_erro
     assert "order 42" in get_text(select_one(page.post(url, {**RULE, "_preview": ""}), "[role=status] [data-row]"))
 
     expressions = ("body.[", "nope(body)", "length()", "'open", "(" * 200, "[@,@]|" * 20 + "@", "a" * 201)
+    expressions += ("to_string([" * 15 + "@" + "])" * 15,)
     invalid = [{"expression": each} for each in expressions] + [{"subject_type": each} for each in ("a:b", "password")]
     for values in invalid:
         assert len(select(page.post(url, RULE | values), ".errorlist li")) == 1, values
