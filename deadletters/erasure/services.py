@@ -110,8 +110,9 @@ def erase_subject(
         if erasure is None:
             erased.lock_erasures(is_restoring=False)
             last_occurrence_id = Occurrence.objects.aggregate(last=Max("pk", default=0))["last"]
+            may_be_held = subject_rules.select_rules_that_may_hold().exists()
             # Once the erasure exists, no rule gives its subject to these letters, so it could never find them.
-            if not subject_rules.catch_up(subject_type, REQUEST_SECONDS):
+            if may_be_held or not subject_rules.catch_up(subject_type, REQUEST_SECONDS):
                 problem = _("cannot be erased yet, because subject rules are still being applied. Try again later")
                 raise field_error("subject", problem, code="rules_pending")
             _check_preview(user, mentions, count, unblock_streams=unblock_streams)

@@ -25,7 +25,7 @@ from deadletters.core.db import fetch_all
 from deadletters.core.timeouts import statement_timeout
 from deadletters.letters import erased
 from deadletters.letters.masked import mask_letter, read_letters
-from deadletters.models import DeadLetter, DeadLetterSubject, LetterSearchEntry, SubjectRule, SubjectScan
+from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterSearchEntry, SubjectRule, SubjectScan
 from deadletters.models.search import PENDING
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.logs import get_logger
@@ -93,9 +93,10 @@ def continue_scan(seconds: float = 60) -> None:
             return
 
 
-def select_unapplied_rules() -> QuerySet[SubjectRule]:
-    """Return the rules whose subjects may be missing from existing letters: all during a scan, and otherwise none."""
-    return SubjectRule.objects.filter(Exists(SubjectScan.objects.all()))
+def select_rules_that_may_hold() -> QuerySet[SubjectRule]:
+    """Return the rules with which a running scan may bring letters under a legal hold. No letter may be deleted yet."""
+    held_types = LegalHold.objects.filter(lifted_at=None).values("subject_type")
+    return SubjectRule.objects.filter(Exists(SubjectScan.objects.all()), subject_type__in=held_types)
 
 
 def catch_up(subject_type: str, seconds: float) -> bool:

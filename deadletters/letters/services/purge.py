@@ -18,6 +18,7 @@ from deadletters.filters import Cursor, LetterFilter
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import clean_reason
+from deadletters.letters.subject_rules import select_rules_that_may_hold
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import wakeups
 from queues.core.sources import SOURCES
@@ -29,11 +30,12 @@ MAX_PURGED = 1_000
 SKIP_REASONS = {
     "recovering": gettext_noop("a recovery is in progress"),
     "legal_hold": gettext_noop("it is under a legal hold"),
+    "rules_pending": gettext_noop("a subject rule that is still being applied may bring it under a legal hold"),
     "blocks_stream": gettext_noop("it blocks a stream, which must be unblocked as well"),
     "not_permitted": gettext_noop("your permission does not cover its source"),
     "gone": gettext_noop("there is no such letter"),
 }
-"""Messages for the outcomes of `deadletters_purge` in `sql/purge.sql`."""
+"""Messages for the outcomes of `purge_letters`, most of which come from `deadletters_purge` in `sql/purge.sql`."""
 
 _FIELDS = (
     "source_table",
@@ -100,6 +102,8 @@ def purge_letters(
     outcomes = {letter.pk: status for letter in letters if (status := ACTIONS["purge"].get_blocking_status(letter))}
     sources = get_allowed_sources(user, ACTIONS["purge"].permission)
     outcomes |= {letter.pk: "not_permitted" for letter in letters if letter.source_table not in sources}
+    if select_rules_that_may_hold().exists():
+        outcomes = {letter.pk: "rules_pending" for letter in letters} | outcomes
     allowed = [letter_id for letter_id in ids if letter_id not in outcomes]
     with connection.cursor() as cursor:
         cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [allowed, unblock_streams])

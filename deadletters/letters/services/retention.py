@@ -31,14 +31,13 @@ from deadletters.core.lines import MAX_COST, UnreadableFile, estimate_cost, get_
 from deadletters.filters import STATUSES
 from deadletters.letters import erased
 from deadletters.letters.services.purge import IS_LEGALLY_HELD
-from deadletters.letters.subject_rules import select_unapplied_rules
+from deadletters.letters.subject_rules import select_rules_that_may_hold
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
     DeadLetterSubject,
     Disposition,
     Erasure,
-    LegalHold,
     Note,
     Occurrence,
     OperatorAction,
@@ -76,8 +75,6 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
     No letter expires while a subject rule that is still being applied could bring it under a legal hold.
     """
     now = database_now()
-    held_types = LegalHold.objects.filter(lifted_at=None).values("subject_type")
-    may_be_held = Exists(select_unapplied_rules().filter(subject_type__in=held_types))
     expired = {}
     for status, days in conf().retention_days.items():
         cutoff = now - timedelta(days=days)
@@ -90,7 +87,7 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
             .exclude(operator_disposition=Disposition.HOLD_INDEFINITELY)
             .exclude(Exists(restored))
             .exclude(IS_LEGALLY_HELD)
-            .exclude(may_be_held)
+            .exclude(Exists(select_rules_that_may_hold()))
         )
         if STATUSES[status] == RecoveryStatus.PERMANENTLY_FAILED:
             # A policy may have given up a letter just before its group was held.

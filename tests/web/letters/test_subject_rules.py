@@ -14,7 +14,7 @@ from deadletters import tasks
 from deadletters.erasure.services import erase_subject
 from deadletters.groups import rollup
 from deadletters.letters import search, subject_rules
-from deadletters.letters.services import retention
+from deadletters.letters.services import purge_letters, retention
 from deadletters.models import (
     DeadLetter,
     Erasure,
@@ -232,7 +232,7 @@ def test_erasure_does_not_start_before_the_rules_of_its_type_are_applied(lead, m
     assert erase_subject(subject_type="order", **request).letters == 1
 
 
-def test_retention_waits_for_a_rule_that_may_bring_letters_under_a_legal_hold(settings):
+def test_deletion_waits_for_a_rule_that_may_bring_letters_under_a_legal_hold(settings):
     settings.DEADLETTERS = {**settings.DEADLETTERS, "RETENTION_DAYS": {"recovered": 1}}
     held, _other = create_letter(), create_letter(payload='{"order_id": 7}')
     long_ago = timezone.now() - timedelta(days=2)
@@ -244,6 +244,7 @@ def test_retention_waits_for_a_rule_that_may_bring_letters_under_a_legal_hold(se
     SubjectRule.objects.create(**RULE)
 
     list(retention.delete_expired(seconds=60))
+    assert purge_letters(user=create_user("purger", "Leads"), dead_letter_ids=[held.pk], reason="tidy").purged == 0
     subject_rules.continue_scan()
     list(retention.delete_expired(seconds=60))
 
