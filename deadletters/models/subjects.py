@@ -16,6 +16,8 @@ from queues.core.redaction import MASK, mask_subject
 
 RULE_POSITION = 1_000_000
 """The subjects that a `SubjectRule` has found come after this `position`, and those of a failure before it."""
+IS_AMONG_FIRST = Q(position__lte=20) | Q(position__range=(RULE_POSITION, RULE_POSITION + 20))
+"""Limits a summary of many letters to the first subjects from each letter's failure, and the first from rules."""
 MAX_TYPE_LENGTH = 50
 MAX_EXPRESSION_LENGTH = 200
 MAX_PATTERN_LENGTH = 200

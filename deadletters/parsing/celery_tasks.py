@@ -12,6 +12,12 @@ from typing import Any
 
 from queues.core.json_text import join_pointer
 
+PROTOCOL_HEADERS = frozenset(
+    {"id", "task", "lang", "origin", "shadow", "eta", "expires", "retries", "timelimit", "ignore_result"}
+    | {"root_id", "parent_id", "group", "group_index", "replaced_task_nesting", "stamped_headers", "stamps"}
+)
+"""The headers that Celery gives to every task of protocol 2."""
+
 _CANVAS_KEYS = {"callbacks", "errbacks", "chain", "chord"}
 _SIGNATURE_KEYS = {"args", "kwargs", "options", "subtask_type"}
 _PLAIN_TYPES = ("datetime", "date", "time", "decimal", "uuid", "bytes", "base64")

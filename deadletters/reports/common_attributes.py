@@ -17,7 +17,9 @@ from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.letters.search import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.models.subjects import IS_AMONG_FIRST
 from deadletters.parsing.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
+from deadletters.parsing.celery_tasks import PROTOCOL_HEADERS
 from queues.core.redaction import mask_subject, mask_text
 
 SAMPLE_SIZE = 200
@@ -25,7 +27,6 @@ MIN_SAMPLE_SIZE = 5
 MIN_BASELINE_SIZE = 10
 SCAN_LIMIT = 2_000
 """The number of newest letters from which a sample or a baseline is drawn."""
-MAX_SUBJECTS_PER_LETTER = 20
 MAX_FINDINGS = 5
 
 SIGNIFICANCE = 0.001
@@ -147,6 +148,9 @@ def get_report(filters: LetterFilter, *, now: datetime) -> Report:
         baseline = baseline if len(baseline) >= MIN_BASELINE_SIZE else []
 
     findings, shared = compare(sample, baseline, is_same_type=is_same_type)
+    if "header.task" in sample[0]:  # All Celery tasks share these headers and their many nulls.
+        protocol = {f"header.{name}" for name in PROTOCOL_HEADERS}
+        shared = [each for each in shared if each.field.removesuffix("[]") not in protocol and each.value != "null"]
     # Every match has the attributes that the filter itself selects.
     findings, shared = (
         [finding for finding in group if not finding.terms.items() <= filters.terms.items()][:MAX_FINDINGS]
@@ -227,7 +231,7 @@ def _load_attributes(letter_ids: Sequence[UUID]) -> list[set[str]]:
     entries = get_current_entries().filter(Q(is_incomplete=False) | Q(payload=""), pk__in=letter_ids)
     by_letter = {pk: set(attributes or ()) - ROOTS for pk, attributes in entries.values_list("pk", "attributes")}
     values = [(pk, "build", build) for pk, build in letters.values_list("pk", "generation")]
-    subjects = DeadLetterSubject.objects.filter(dead_letter__in=letter_ids, position__lte=MAX_SUBJECTS_PER_LETTER)
+    subjects = DeadLetterSubject.objects.filter(IS_AMONG_FIRST, dead_letter__in=letter_ids)
     values += [
         (pk, "subject", f"{subject_type}:{subject_id}")
         for pk, subject_type, subject_id in subjects.values_list("dead_letter_id", "type", "id")

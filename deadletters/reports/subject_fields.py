@@ -15,6 +15,7 @@ from deadletters.letters.masked import read_letters
 from deadletters.letters.subject_rules import read_document
 from deadletters.models import DeadLetter, SubjectRule
 from deadletters.models.subjects import MAX_EXPRESSION_LENGTH
+from deadletters.parsing.celery_tasks import PROTOCOL_HEADERS
 from queues.core.redaction import mask_text
 
 SAMPLE_SIZE = 100
@@ -38,6 +39,8 @@ def list_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     elif document["arguments"].keys() <= kwargs.keys():  # The names of the positional arguments are unknown.
         roots |= {f"args[{index}]": value for index, value in enumerate(args[:MAX_FIELDS])}
     roots |= {name: document.get(name) for name in ("headers", "properties")}
+    if "body" not in roots and isinstance(headers := roots["headers"], dict):
+        roots["headers"] = {name: value for name, value in headers.items() if name not in PROTOCOL_HEADERS}
     for name, root in roots.items():
         for expression, value in _walk(root, name):
             if len(fields) == MAX_FIELDS:

@@ -11,9 +11,9 @@ from django.utils import timezone
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.models.subjects import IS_AMONG_FIRST
 
 SAMPLE_SIZE = 200
-MAX_SUBJECTS_PER_LETTER = 20
 TOP_VALUES = 6
 
 
@@ -49,7 +49,7 @@ def get_recent_letters(filters: LetterFilter) -> RecentLetters:
     letters = listing.fetch(querysets, None, SAMPLE_SIZE, "stream_id", "generation")
     destinations = Counter(filter(None, (letter.perspective_name or letter.destination for letter in letters)))
     subjects = (
-        DeadLetterSubject.objects.filter(dead_letter__in=letters, position__lte=MAX_SUBJECTS_PER_LETTER)
+        DeadLetterSubject.objects.filter(IS_AMONG_FIRST, dead_letter__in=letters)
         .values("type", "id")
         .annotate(count=Count("dead_letter", distinct=True))
         .order_by("-count", "type", "id")

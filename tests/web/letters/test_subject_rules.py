@@ -12,7 +12,9 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.erasure.services import erase_subject
+from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
+from deadletters.groups.queries.recent import get_recent_letters
 from deadletters.letters import search, subject_rules
 from deadletters.letters.services import purge_letters, retention
 from deadletters.models import (
@@ -26,6 +28,7 @@ from deadletters.models import (
     SubjectRule,
     SubjectScan,
 )
+from deadletters.reports.common_attributes import get_report
 from deadletters.reports.subject_fields import guess_subject_type
 from queues import periodic
 from tests.support.admin_rows import admin_url
@@ -230,6 +233,22 @@ def test_erasure_does_not_start_before_the_rules_of_its_type_are_applied(lead, m
     subject_rules.continue_scan()
     search.update_index()
     assert erase_subject(subject_type="order", **request).letters == 1
+
+
+def test_summaries_of_tasks_have_the_subjects_from_rules_but_not_the_headers_of_celery(page):
+    metadata = {"parameters": "order_id", "headers": {"task": "charge", "lang": "py", "eta": None, "tenant": "north"}}
+    payload = json.dumps([[42], {}, {"chain": None}])
+    letters = [create_letter(payload=payload, metadata=json.dumps(metadata), message_type="charge") for _ in range(5)]
+    add_rule(expression="arguments.order_id")
+    search.update_index()
+    filters = LetterFilter(type="charge")
+
+    assert get_recent_letters(filters).subjects == [{"type": "order", "id": "42", "count": 5}]
+    shared = {finding.attribute for finding in get_report(filters, now=timezone.now()).shared}
+    assert {"subject=order:42", "header.tenant=north"} <= shared
+    assert not any("null" in attribute or "lang" in attribute for attribute in shared)
+    fields = select(page.get(get_form_url(letters[0])), "[name=expression]")
+    assert [field["value"] for field in fields] == ["arguments.order_id", "headers.tenant"]
 
 
 def test_deletion_waits_for_a_rule_that_may_bring_letters_under_a_legal_hold(settings):
