@@ -135,6 +135,8 @@ _OTHER_CODES = {
     gettext_noop("shared"),
     gettext_noop("stream id"),
     gettext_noop("subject type"),
+    gettext_noop("expression"),
+    gettext_noop("message type"),
     gettext_noop("version"),
     gettext_noop("view"),
 }

@@ -64,7 +64,7 @@ def create_rule(rule: SubjectRule, *, user: Any) -> None:
     rule.full_clean()
     rule.save()
     restart_scan()
-    audit_log.record(actor=actor, action="subject_rule_added", after=model_to_dict(rule))
+    audit_log.record(actor=actor, action="subject_rule_added", after=model_to_dict(rule, exclude=["id"]))
 
 
 def restart_scan() -> None:

@@ -17,7 +17,8 @@ from django.views.decorators.http import require_http_methods
 from deadletters.audit import log
 from deadletters.common.text import escape_controls
 from deadletters.core import permissions
-from deadletters.core.rights import describe_sources, get_allowed_sources
+from deadletters.core.labels import display_name, source_label
+from deadletters.core.rights import get_allowed_sources
 from deadletters.letters import subject_rules
 from deadletters.letters.masked import with_contents
 from deadletters.models import DeadLetter, SubjectRule
@@ -53,7 +54,7 @@ class SubjectRuleForm(ActionForm):
             self.scopes["type"] = {"source": source, "message_type": glob.escape(name)}
             labels["type"] = _("Letters of %(name)s") % {"name": escape_controls(name)}
         self.scopes["source"] = {"source": source}
-        labels["source"] = _("All letters from %(source)s") % {"source": describe_sources([source])}
+        labels["source"] = _("All letters from %(source)s") % {"source": display_name(source_label(source))}
         if get_allowed_sources(user, permissions.ADD_SUBJECT_RULE).is_all:
             self.scopes["all"], labels["all"] = {}, _("All letters from every source")
         self.initial["scope"] = next(iter(labels))
