@@ -12,7 +12,7 @@ from deadletters.conf import conf
 from deadletters.models.activity import ERASED
 from queues.conf import UNVERSIONED
 from queues.core.redaction import MASK, mask_subject, mask_text
-from queues.models import Source
+from queues.core.sources import SHORT_NAMES
 
 MAX_URL_LENGTH = 4_000
 """Half of what common servers accept, because a redirect to a sign-in page encodes the URL again."""
@@ -23,7 +23,6 @@ _PLACEHOLDERS = {  # The required and the optional ones.
     "issue": ([], ["title", "body"]),
     "subject": (["id"], []),
 }
-_SOURCE_NAMES: dict[str, str] = {Source.INBOX: "inbox", Source.OUTBOX: "outbox", Source.PERSPECTIVE: "perspectives"}
 _KEYS = ("source", "type", "root", "code", "compare", "issue")
 _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 _ORIGIN = re.compile(r"https?://(?:[\w.-]+|\[[\da-f:]+\])(?::\d{1,5})?(?=[/?#]|\Z)", re.IGNORECASE)
@@ -79,7 +78,7 @@ def get_templates(source: str, message_type: str) -> Mapping[str, str]:
     """Return the first entry of `LINKS` that matches a letter's `source_table` and type, or an empty one."""
     if any(find_problems()):
         return {}
-    names = (source, _SOURCE_NAMES.get(source, source))
+    names = (source, SHORT_NAMES.get(source, source))
     for entry in conf().links:
         is_source = any(fnmatchcase(name, entry.get("source", "*")) for name in names)
         if is_source and fnmatchcase(message_type, entry.get("type", "*")):
