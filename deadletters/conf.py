@@ -13,7 +13,7 @@ from django.core.signals import setting_changed
 from jmespath.exceptions import JMESPathError
 
 from queues.core.exceptions import InvalidSetting
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 
 MAX_SECTION_TIMEOUT_SECONDS = 60
 MAX_PAGE_TIMEOUT_SECONDS = 600

@@ -11,8 +11,8 @@ from datetime import timedelta
 from deadletters.common.text import excerpt
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
-from queues.core.logs import get_logger
-from queues.core.redaction import mask_text
+from queues.logs import get_logger
+from queues.masking.text import mask_text
 from queues.store.circuits import DestinationStatus, update_circuits
 
 log = get_logger(__name__)

@@ -21,12 +21,12 @@ from django.utils.module_loading import import_string
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
 from queues.core.dead_letters import DeadLetterStore
 from queues.core.exceptions import InvalidSetting
-from queues.core.masking import mask
 from queues.core.outcomes import Classifier, RetryLimits
 from queues.core.payloads import PayloadLimits
 from queues.core.registry import Handler
-from queues.core.secrets.names import normalize_key, split_name
 from queues.core.sources import SHORT_NAMES
+from queues.masking.documents import mask
+from queues.masking.secrets.names import normalize_key, split_name
 
 PerSourceLimit = int | None | Mapping[str, int | None]
 """One value for all sources, or a mapping with any of the keys "inbox", "outbox" and "perspectives"."""

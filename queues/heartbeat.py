@@ -40,9 +40,9 @@ from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
 
 from queues.conf import conf
-from queues.core.logs import get_logger
 from queues.core.registry import registry
 from queues.core.sources import SHORT_NAMES
+from queues.logs import get_logger
 from queues.models import ServiceInstance
 from queues.store import workers
 from queues.store.workers import Build, RunningMessage

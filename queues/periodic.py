@@ -20,9 +20,9 @@ from django.db.models.functions import Now
 
 from queues import schedule, wakeups
 from queues.conf import conf
-from queues.core.logs import get_logger
-from queues.core.redaction import mask_and_truncate
 from queues.drainer.database import create_connection
+from queues.logs import get_logger
+from queues.masking.text import mask_and_truncate
 from queues.models import DueWork
 
 log = get_logger(__name__)

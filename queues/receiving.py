@@ -24,11 +24,11 @@ from queues.core.backoff import backoff
 from queues.core.classifiers import is_unavailable
 from queues.core.dead_letters import RejectedMessage
 from queues.core.exceptions import InvalidMessage
-from queues.core.logs import get_logger
 from queues.core.messages import MAX_NAME_LENGTH, stream_uuid
 from queues.core.payloads import build_placeholder
 from queues.core.sources import INBOX
 from queues.inbox import build_row
+from queues.logs import get_logger
 from queues.store import messages
 from queues.transports.consumers import BATCH_GAP_SECONDS, open_consumer
 from queues.transports.incoming import IncomingMessage

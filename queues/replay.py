@@ -31,10 +31,10 @@ from queues.core.exceptions import CannotReplay, NoHandler, PayloadUnreadable, T
 from queues.core.json_text import join_pointer
 from queues.core.messages import Message, MessageMeta, as_uuid
 from queues.core.payloads import PayloadLimits, decode_payload, parse_members
-from queues.core.redaction import MASK
 from queues.core.registry import registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.drainer.dispatch import get_time_limit
+from queues.masking.text import MASK
 
 MAX_FILE_BYTES = 256 * 1024 * 1024
 PICKLE = "application/x-python-serialize"

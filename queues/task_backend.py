@@ -28,10 +28,10 @@ import queues
 from deadletters.common.calls import describe_parameters
 from queues.core.calling import call
 from queues.core.exceptions import InvalidSetting
-from queues.core.logs import get_logger
 from queues.core.messages import Message, NewMessage
 from queues.core.outcomes import Delay, Terminal
 from queues.core.registry import UNSET, Handler, Limit, Unset, registry
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

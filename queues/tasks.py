@@ -17,10 +17,10 @@ from django.db.models import Exists, Q
 
 from queues import deduplication, heartbeat, hooks, periodic, perspectives, polling, schedule, shutdown, wakeups
 from queues.conf import conf
-from queues.core.logs import get_logger
 from queues.core.sources import SOURCES
 from queues.drainer import drain
 from queues.drainer.crash_recovery import recover_crashed_drains
+from queues.logs import get_logger
 from queues.models import CounterDelta
 from queues.periodic import Work
 from queues.store import counters, partitions

@@ -17,8 +17,8 @@ from celery import current_app
 from django.db import transaction
 
 from queues.conf import conf
-from queues.core.logs import get_logger
 from queues.core.sources import SHORT_NAMES
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -13,7 +13,7 @@ from deadletters.core.reasons import get_source_reason
 from deadletters.filters import reason_name
 from deadletters.models import DeadLetter, FailureGroup
 from queues.admin.base import EMPTY, table
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 MAX_RELATED_ROWS = 100
 MAX_NOTE_LENGTH = 500

@@ -30,7 +30,7 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
-from queues.core.redaction import mask_subject
+from queues.masking.text import mask_subject
 
 LARGE_COLUMNS = ("envelope", "envelope_raw", "metadata", "source_row", "failure_detail", "error_text")
 """Large columns that the admin never loads. The dashboard shows them, masked."""

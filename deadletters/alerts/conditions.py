@@ -48,8 +48,8 @@ from deadletters.models import (
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.reasons import StopReason
-from queues.core.redaction import mask_text
 from queues.core.sources import BROKER, SOURCES
+from queues.masking.text import mask_text
 from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000

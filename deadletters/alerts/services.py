@@ -14,9 +14,9 @@ from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
 from deadletters.models import Alert, AlertKind, AlertRule
-from queues.core.logs import get_logger
-from queues.core.redaction import mask_text
 from queues.core.sources import SHORT_NAMES
+from queues.logs import get_logger
+from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
 log = get_logger(__name__)

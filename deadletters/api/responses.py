@@ -23,7 +23,7 @@ from deadletters.core.rights import SourceDenied
 from deadletters.core.timeouts import is_timeout
 from deadletters.erasure import services as erasure
 from queues.core.json_text import dump_json
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -51,7 +51,7 @@ from deadletters.recovery.waits import get_wait
 from deadletters.reports import export_audit, export_letters, export_queries, export_records, subjects
 from deadletters.reports.export_formats import format_time
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.redaction import mask_subject, mask_text
+from queues.masking.text import mask_subject, mask_text
 
 JSON = dict[str, Any]
 CAN_TRIAGE = (TRIAGE,)

@@ -42,7 +42,7 @@ from deadletters.connectors.remote import batches, claims, tokens
 from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf as queues_conf
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -19,9 +19,9 @@ from deadletters.common.text import truncate
 from deadletters.core.labels import get_label, get_title
 from deadletters.models import Disposition, GroupState, OperatorAction, RecoveryStatus
 from queues.core.json_text import dump_json
-from queues.core.masking import mask
-from queues.core.redaction import MASK, is_secret
 from queues.core.sources import SHORT_NAMES
+from queues.masking.documents import mask
+from queues.masking.text import MASK, is_secret
 
 MAX_VALUE_LENGTH = 300
 

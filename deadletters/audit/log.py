@@ -26,7 +26,7 @@ from deadletters.core.requests import get_client_address
 from deadletters.core.rights import SourceDenied, explain_refusal, explain_selection_refusal
 from deadletters.models import AuditText, DeadLetter, OperatorAction, TokenName
 from deadletters.models.activity import NAME_PREFIX
-from queues.core.redaction import mask_and_truncate, mask_text
+from queues.masking.text import mask_and_truncate, mask_text
 
 DENIED = "denied"
 DENIAL_WINDOW = timedelta(hours=1)

@@ -21,7 +21,7 @@ from deadletters.models import DeadLetter, FailureGroup, OperatorAction, Recover
 from deadletters.models.activity import NAME_PREFIX
 from queues.core.json_text import MAX_DEPTH
 from queues.core.payloads import measure_depth
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 COUNT_CAP = 10_000
 EXPORT_CHUNK_SIZE = 500

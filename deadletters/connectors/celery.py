@@ -30,7 +30,7 @@ from deadletters.connectors.importer import run_import
 from deadletters.connectors.records import parse_record
 from queues.conf import conf
 from queues.core.outcomes import Terminal
-from queues.core.redaction import mask_and_truncate
+from queues.masking.text import mask_and_truncate
 from queues.transports.kombu import borrow_publisher
 
 

@@ -13,7 +13,7 @@ from deadletters.connectors.records import MAX_WARNINGS
 from deadletters.connectors.storage import MAX_BUILD_LENGTH
 from deadletters.models import SourceWorker
 from deadletters.models.sources import IS_LIVE, WORKER_TIMEOUT
-from queues.core.redaction import mask_and_truncate, mask_tokens
+from queues.masking.text import mask_and_truncate, mask_tokens
 
 MAX_WORKERS = 1_000
 """The most rows for one source."""

@@ -19,8 +19,8 @@ from deadletters.connectors.receipts import find_tokens, store_receipts
 from deadletters.connectors.salvage import store_or_salvage
 from deadletters.connectors.storage import ImportOutcome, lock_imports, record_successes
 from deadletters.models import ConnectorState, DeadLetter
-from queues.core.logs import get_logger
-from queues.core.redaction import mask_and_truncate
+from queues.logs import get_logger
+from queues.masking.text import mask_and_truncate
 from queues.store.controls import database_now
 
 log = get_logger(__name__)

@@ -14,8 +14,8 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryStatus
-from queues.core.logs import get_logger
 from queues.core.sources import OUTBOX
+from queues.logs import get_logger
 from queues.store.arrays import uuid_array
 
 log = get_logger(__name__)

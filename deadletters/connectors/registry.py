@@ -14,8 +14,8 @@ from deadletters.conf import conf
 from deadletters.connectors.base import Connector, ConnectorError
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.models import RemoteSource
-from queues.core.redaction import mask_text
 from queues.core.sources import BROKER, SHORT_NAMES
+from queues.masking.text import mask_text
 
 _RESERVED_NAMES = {*SHORT_NAMES, *SHORT_NAMES.values(), BROKER, "other", "file"}
 _KEYS = {"BACKEND", "OPTIONS", "RECEIPTS"}

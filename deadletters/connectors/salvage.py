@@ -10,9 +10,9 @@ from deadletters.common import typed_json
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.storage import StoredMessage, store_messages
-from queues.core.logs import get_logger
 from queues.core.outcomes import FailureReason
-from queues.core.redaction import mask_and_truncate, mask_tokens
+from queues.logs import get_logger
+from queues.masking.text import mask_and_truncate, mask_tokens
 
 log = get_logger(__name__)
 

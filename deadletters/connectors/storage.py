@@ -41,7 +41,7 @@ from queues.core.exceptions import InvalidMessage
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
 from queues.core.outcomes import Cause
 from queues.core.payloads import build_placeholder, encode_bytes
-from queues.core.redaction import mask_tokens
+from queues.masking.text import mask_tokens
 from queues.store.arrays import uuid_array
 
 MAX_BUILD_LENGTH = 150

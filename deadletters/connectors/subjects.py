@@ -21,9 +21,9 @@ from deadletters.conf import conf
 from deadletters.models import SubjectRule
 from deadletters.parsing.masked_payloads import MAX_PAYLOAD_BYTES, mask_payload
 from queues.core.json_text import RawJSON
-from queues.core.masking import mask_json
-from queues.core.redaction import MASK, mask_subject
 from queues.core.sources import SHORT_NAMES
+from queues.masking.documents import mask_json
+from queues.masking.text import MASK, mask_subject
 
 
 def has_subject_rules() -> bool:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit, urlunsplit
 from deadletters.connectors.base import TOKEN_HEADER, Connector, ConnectorError, Redelivery
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
-from queues.core.redaction import mask_and_truncate
+from queues.masking.text import mask_and_truncate
 
 MIN_SECRET_BYTES = 24
 MAX_TIMEOUT_SECONDS = 60

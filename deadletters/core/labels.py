@@ -9,7 +9,7 @@ from django.utils.translation import gettext_lazy, gettext_noop, ngettext
 from deadletters.common.text import escape_controls
 from deadletters.core.reasons import SOURCE_REASONS
 from deadletters.models import GroupState, ItemState, RecoveryOutcome, RunKind, RunState
-from queues.core.redaction import mask_and_truncate
+from queues.masking.text import mask_and_truncate
 from queues.models import Source
 
 _CHOICE_LABELS = {

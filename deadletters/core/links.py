@@ -11,8 +11,8 @@ from urllib.parse import quote
 from deadletters.conf import conf
 from deadletters.models.activity import ERASED
 from queues.conf import UNVERSIONED
-from queues.core.redaction import MASK, mask_subject, mask_text
 from queues.core.sources import SHORT_NAMES
+from queues.masking.text import MASK, mask_subject, mask_text
 
 MAX_URL_LENGTH = 4_000
 """Half of what common servers accept, because a redirect to a sign-in page encodes the URL again."""

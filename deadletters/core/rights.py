@@ -16,8 +16,8 @@ from django.utils.translation import gettext as _
 
 from deadletters.core.permissions import VIEW, VIEW_QUEUES
 from deadletters.models import DeadLetter, SourceLimit
-from queues.core.redaction import mask_and_truncate
 from queues.core.sources import BROKER, INBOX, SHORT_NAMES
+from queues.masking.text import mask_and_truncate
 
 MAX_LISTED_SOURCES = 10
 SAMPLE_SIZE = 100

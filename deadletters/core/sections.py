@@ -9,7 +9,7 @@ from django.db import DatabaseError
 
 from deadletters.conf import conf
 from deadletters.core.timeouts import is_timeout, statement_timeout
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

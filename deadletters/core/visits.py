@@ -7,7 +7,7 @@ from django.db import DatabaseError
 from django.utils import timezone
 
 from deadletters.models import FailureGroup, GroupState
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

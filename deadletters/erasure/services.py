@@ -33,7 +33,7 @@ from deadletters.erasure.steps import Step, Steps, filter_former_letters, select
 from deadletters.letters import erased, subject_rules
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, Erasure, LegalHold, Occurrence
-from queues.core.redaction import mask_subject
+from queues.masking.text import mask_subject
 
 CONFLICTS = ("legal_hold", "more_letters", "rules_pending")
 """The codes of the validation errors that blame the subject's state rather than the request."""

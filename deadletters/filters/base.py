@@ -15,7 +15,7 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.filters.fields import MAX_NAME, MAX_TEXT, ChoiceField, TextField, TimeField, parse_time
 from deadletters.filters.pagination import AnyCursor, Cursor
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 SIZES = (25, 50, 100)
 DEFAULT_SIZE = 50

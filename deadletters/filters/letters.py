@@ -28,7 +28,7 @@ from deadletters.filters.fields import (
 )
 from deadletters.filters.pagination import Cursor
 from queues.core.outcomes import Cause, FailureReason
-from queues.core.redaction import mask_subject
+from queues.masking.text import mask_subject
 
 # These map the values used in URLs and searches to the values stored in `wh_dead_letters`.
 STATUSES = {"open": 0, "recovering": 1, "held": 2, "recovered": 3, "given_up": 4, "redelivered": 5}

@@ -15,7 +15,7 @@ from deadletters.models import DeadLetter, FailureGroup, Generation, GroupHour
 from deadletters.parsing.error_lines import get_error_line
 from deadletters.parsing.tracebacks import PartKind, split_traceback
 from queues.conf import UNVERSIONED
-from queues.core.redaction import mask_and_truncate
+from queues.masking.text import mask_and_truncate
 
 MAX_SOURCES = 5
 MAX_TITLE_LENGTH = 120

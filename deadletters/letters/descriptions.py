@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter, FailureGroup, Occurrence
 from deadletters.parsing.error_lines import get_error_line
 from deadletters.parsing.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
 from queues.core.outcomes import FailureReason
-from queues.core.redaction import mask_and_truncate, mask_text
+from queues.masking.text import mask_and_truncate, mask_text
 
 FIELDS = ("title", "pattern", "location", "sample_message", "sample_line")
 MAX_SAMPLE_LENGTH = 500

@@ -33,8 +33,8 @@ from deadletters.common.calls import MAX_PARAMETERS_LENGTH
 from deadletters.models import DeadLetter
 from deadletters.parsing.decoders import describe_decoders
 from deadletters.parsing.masked_payloads import MAX_PAYLOAD_BYTES, mask_payload
-from queues.core.masking import WALKER_VERSION, MaskedJSON, mask_json
-from queues.core.redaction import Budget, get_rules_version, mask_and_truncate
+from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
+from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
 VERSION = 3
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""

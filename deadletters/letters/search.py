@@ -27,8 +27,8 @@ from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSea
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.parsing.attributes import ROOTS, extract_attributes
 from deadletters.parsing.error_lines import get_error_line, mask_error_line, mask_other_error_lines
-from queues.core.logs import get_logger
-from queues.core.redaction import MASK, mask_and_truncate, mask_subject
+from queues.logs import get_logger
+from queues.masking.text import MASK, mask_and_truncate, mask_subject
 
 log = get_logger(__name__)
 

@@ -28,7 +28,7 @@ from deadletters.letters.masked import mask_letter, read_letters
 from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterSearchEntry, SubjectRule, SubjectScan
 from deadletters.models.search import PENDING
 from deadletters.models.subjects import RULE_POSITION
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -13,7 +13,7 @@ from deadletters.common.calls import read_arguments
 from deadletters.common.text import escape_controls
 from deadletters.letters.masked import MaskedLetter
 from queues.core.json_text import dump_json
-from queues.core.redaction import mask_and_truncate, mask_text
+from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_ARGUMENTS = 50
 MAX_VALUE_LENGTH = 200

@@ -12,7 +12,7 @@ from jmespath.exceptions import ArityError, JMESPathError, UnknownFunctionError
 
 from deadletters.models.letters import DeadLetter, RecoveryStatus
 from deadletters.models.search import PENDING
-from queues.core.redaction import MASK, mask_subject
+from queues.masking.text import MASK, mask_subject
 
 RULE_POSITION = 1_000_000
 """The subjects that a `SubjectRule` has found come after this `position`, and those of a failure before it."""

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 from deadletters.common.calls import name_arguments
 from queues.core.json_text import dump_json
-from queues.core.masking import MaskedJSON
-from queues.core.redaction import MASK, mask_text
+from queues.masking.documents import MaskedJSON
+from queues.masking.text import MASK, mask_text
 
 MAX_JSON_LENGTH = 16_000
 """Characters in the longest payload or set of headers that is examined."""

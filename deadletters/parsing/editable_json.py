@@ -25,9 +25,9 @@ from django.utils.translation import ngettext
 from deadletters.common.text import excerpt
 from deadletters.core.exceptions import field_error
 from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json
-from queues.core.masking import Masked, mask
 from queues.core.payloads import exceeds_depth
-from queues.core.redaction import MASK
+from queues.masking.documents import Masked, mask
+from queues.masking.text import MASK
 
 MAX_DIFF_LINES = 2_000
 MAX_COMPARED_LINES = 5_000

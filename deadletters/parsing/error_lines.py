@@ -8,7 +8,7 @@ from deadletters.parsing.stack_traces import (
     parse_error_text,
     python,
 )
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 MAX_LINE_LENGTH = 300
 """Characters in a stored `DeadLetter.error_line`."""

@@ -18,7 +18,7 @@ from deadletters.common.text import escape_controls
 from deadletters.parsing.normalize import normalize_message
 from deadletters.parsing.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from queues.core.outcomes import FailureReason
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 SQL_VERSION = 1
 CAUSE_VERSION = 2

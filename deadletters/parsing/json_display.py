@@ -7,7 +7,7 @@ from typing import Any
 
 from deadletters.common.text import escape_controls, truncate
 from queues.core.json_text import dump_json
-from queues.core.masking import MaskedJSON
+from queues.masking.documents import MaskedJSON
 
 MAX_LINES = 1_000
 MAX_LENGTH = 256 * 1024

@@ -7,7 +7,7 @@ from dataclasses import replace
 from deadletters.common.json_view import LIMIT_NOTICE
 from deadletters.parsing.decoders import decode_body
 from queues.core.exceptions import PayloadUnreadable
-from queues.core.masking import MaskedJSON, mask_json
+from queues.masking.documents import MaskedJSON, mask_json
 
 MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 """How much of a payload is read. The rest is hidden."""

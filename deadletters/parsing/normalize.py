@@ -6,7 +6,7 @@ Changing these rules changes fingerprints and requires a new `fingerprints.VERSI
 import re
 from dataclasses import dataclass
 
-from queues.core.redaction import MASK, mask_text
+from queues.masking.text import MASK, mask_text
 
 MAX_MESSAGE_LENGTH = 8_200
 """Characters that are normalized. This covers the longest message that the drainer stores."""

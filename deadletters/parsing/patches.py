@@ -25,7 +25,7 @@ from deadletters.models.reasons import ItemReason
 from deadletters.parsing import editable_json
 from deadletters.parsing.editable_json import DiffLine
 from queues.core.json_text import JSONObject, RawJSON, dump_json
-from queues.core.redaction import MASK, mask_text
+from queues.masking.text import MASK, mask_text
 
 MAX_PATCH_LENGTH = 20_000
 MAX_OPERATIONS = 50

@@ -14,7 +14,7 @@ from deadletters.models import DeadLetter, RecoveryPolicy
 from deadletters.policies import apply, queries
 from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.queries import PolicyScope, ScanCursor
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
 SIMULATE_SECONDS = 2.0

@@ -33,7 +33,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays
 from queues import heartbeat
 from queues.conf import UNVERSIONED
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 from queues.store.controls import database_now
 from queues.store.workers import Build
 

@@ -24,7 +24,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.snapshot import take_snapshot
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 from queues.store.controls import database_now
 
 log = get_logger(__name__)

@@ -25,8 +25,8 @@ from deadletters.recovery import patching, store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
-from queues.core.logs import get_logger
 from queues.core.sources import BROKER, INBOX, PERSPECTIVES
+from queues.logs import get_logger
 from queues.store.controls import database_now
 
 log = get_logger(__name__)

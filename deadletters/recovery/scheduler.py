@@ -37,7 +37,7 @@ from deadletters.policies.apply import ScanResult
 from deadletters.policies.decisions import Decision, apply_policies, decide
 from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 from queues.store.controls import database_now
 
 log = get_logger(__name__)

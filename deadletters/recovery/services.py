@@ -32,7 +32,7 @@ from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import preview, runs
 from deadletters.recovery.waits import WaitKind, get_wait
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
 CONFIRM_ABOVE = 100

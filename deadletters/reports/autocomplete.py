@@ -6,7 +6,7 @@ from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryStatus, SubjectCount
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 from queues.models import Destination, PerspectiveSubscription
 
 SAMPLE_SIZE = 1_000

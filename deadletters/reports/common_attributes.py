@@ -20,7 +20,7 @@ from deadletters.models import DeadLetter, DeadLetterSubject
 from deadletters.models.subjects import IS_AMONG_FIRST
 from deadletters.parsing.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
 from deadletters.parsing.celery_tasks import PROTOCOL_HEADERS
-from queues.core.redaction import mask_subject, mask_text
+from queues.masking.text import mask_subject, mask_text
 
 SAMPLE_SIZE = 200
 MIN_SAMPLE_SIZE = 5

@@ -14,8 +14,8 @@ from deadletters.core import permissions
 from deadletters.filters import AuditFilter
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
 from queues.core.json_text import RawJSON
-from queues.core.masking import mask_json
-from queues.core.redaction import mask_text
+from queues.masking.documents import mask_json
+from queues.masking.text import mask_text
 
 MAX_ACTIONS = 100_000
 

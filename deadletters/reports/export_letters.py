@@ -27,8 +27,8 @@ from deadletters.models import DeadLetter, Note, Occurrence
 from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
 from queues.core.json_text import RawJSON, dump_json
-from queues.core.masking import MaskedJSON
-from queues.core.redaction import Budget, mask_subject, mask_text
+from queues.masking.documents import MaskedJSON
+from queues.masking.text import Budget, mask_subject, mask_text
 
 MAX_LETTERS = 100_000
 

@@ -13,7 +13,7 @@ from deadletters.core.exceptions import StaleChange
 from deadletters.letters.masked import mask_letter, with_contents
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
-from queues.core.masking import MaskedJSON
+from queues.masking.documents import MaskedJSON
 
 PAGE_SIZE = 2_000
 """Letters matched per query. This exceeds `CHUNK_SIZE` because each such query may need a scan."""

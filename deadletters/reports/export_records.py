@@ -11,7 +11,7 @@ from deadletters.recovery.waits import Wait
 from deadletters.reports.export_formats import format_time
 from deadletters.reports.export_letters import DISPOSITION_NAMES
 from deadletters.reports.subjects import SubjectRow
-from queues.core.redaction import mask_subject, mask_text
+from queues.masking.text import mask_subject, mask_text
 
 
 def serialize_group(row: GroupRow) -> dict[str, Any]:

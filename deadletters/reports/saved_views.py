@@ -21,7 +21,7 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter
 from deadletters.models import SavedView
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 PAGE = "letters"
 MAX_VIEWS = 50

@@ -20,7 +20,7 @@ from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.workers import WorkerSummary, has_workers, list_workers, summarize_workers
 from deadletters.models import ConnectorState, GroupDelta, RecoveryStatus, SourceCount, SourceToken, SourceWorker
 from deadletters.reports.health import get_grace
-from queues.core.redaction import mask_and_truncate
+from queues.masking.text import mask_and_truncate
 
 SILENT_AFTER = timedelta(minutes=5)
 """How long a source that pushes its failures may be silent before it is reported."""

@@ -16,7 +16,7 @@ from deadletters.letters.subject_rules import read_document
 from deadletters.models import DeadLetter, SubjectRule
 from deadletters.models.subjects import MAX_EXPRESSION_LENGTH
 from deadletters.parsing.celery_tasks import PROTOCOL_HEADERS
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 SAMPLE_SIZE = 100
 SAMPLE_SECONDS = 1

@@ -20,7 +20,7 @@ from deadletters.groups.queries import counts
 from deadletters.letters import search
 from deadletters.letters.masked import get_view_version
 from deadletters.models import RecoveryStatus, SubjectCount
-from queues.core.redaction import mask_subject, mask_text
+from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 20_000
 """The number of subjects searched for an ID prefix, starting with those that have the most open letters."""

@@ -23,7 +23,7 @@ from deadletters.common.text import truncate
 from deadletters.core.rights import describe_sources
 from deadletters.models import SourceLimit
 from queues import periodic
-from queues.core.masking import mask
+from queues.masking.documents import mask
 
 if TYPE_CHECKING:
     _Admin = admin.ModelAdmin[Any]

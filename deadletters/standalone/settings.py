@@ -24,7 +24,7 @@ from deadletters.standalone.environment import (
     get_secret_key,
     is_demo_enabled,
 )
-from queues.core.logs import mask_event
+from queues.logs import mask_event
 
 PACKAGE_DIR = Path(__file__).resolve().parent.parent
 BASE_DIR = PACKAGE_DIR.parent

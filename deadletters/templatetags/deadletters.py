@@ -39,7 +39,7 @@ from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoverySta
 from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from queues.core.outcomes import FailureReason
-from queues.core.redaction import mask_and_truncate, mask_subject, mask_text
+from queues.masking.text import mask_and_truncate, mask_subject, mask_text
 
 register = template.Library()
 

@@ -6,8 +6,8 @@ from deadletters.audit import descriptions
 from deadletters.audit.queries import MAX_JSON_LENGTH, AuditEntry
 from deadletters.common.text import escape_controls
 from deadletters.models import OperatorAction
-from queues.core.masking import mask_json
-from queues.core.redaction import mask_text
+from queues.masking.documents import mask_json
+from queues.masking.text import mask_text
 
 register = template.Library()
 register.filter("action_label", descriptions.get_action_label)

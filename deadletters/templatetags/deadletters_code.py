@@ -17,7 +17,7 @@ from deadletters.core import links
 from deadletters.models import DeadLetter
 from deadletters.parsing import json_display
 from deadletters.parsing.tracebacks import parse_application_frame
-from queues.core.masking import MaskedJSON
+from queues.masking.documents import MaskedJSON
 
 register = template.Library()
 register.filter(json_display.format_json)

@@ -40,7 +40,7 @@ from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
-from queues.core.redaction import mask_subject
+from queues.masking.text import mask_subject
 
 MAX_NAME_LENGTH = 1_000
 

@@ -14,7 +14,7 @@ from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
-from queues.core.redaction import mask_and_truncate, mask_text
+from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_TEXT = 4_000
 """Maximum characters of a text field on a detail page."""

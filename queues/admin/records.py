@@ -7,7 +7,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from queues.admin.base import MAX_LINE, ReadOnlyAdmin, table
-from queues.core.redaction import mask_and_truncate
+from queues.masking.text import mask_and_truncate
 from queues.models import (
     DeliveryLogEntry,
     PerspectiveCursor,

@@ -12,11 +12,11 @@ from django.db import Error, connection
 
 from queues import heartbeat
 from queues.conf import conf
-from queues.core.logs import get_logger
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import ClaimJournal
 from queues.drainer.delivery import Delivery, Result
 from queues.drainer.lanes import Lane
+from queues.logs import get_logger
 from queues.store.claims import ClaimKind, Lease
 
 log = get_logger(__name__)

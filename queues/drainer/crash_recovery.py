@@ -12,13 +12,13 @@ from pathlib import Path
 
 from queues.conf import conf
 from queues.core.exceptions import PublishUnconfirmed, TimeLimitExceeded
-from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind, RetryLimits
 from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import State, iter_abandoned, read_entries
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Delivery, Result
+from queues.logs import get_logger
 from queues.store import workers
 from queues.store.bodies import load_bodies
 from queues.store.claims import Lease

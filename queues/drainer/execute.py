@@ -12,13 +12,13 @@ from django.db import transaction
 from queues.conf import classifiers, conf
 from queues.core import calling
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
-from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import dispatch, record
 from queues.drainer.claim import Job
 from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
 from queues.drainer.delivery import Delivery, Result
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

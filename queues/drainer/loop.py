@@ -15,7 +15,6 @@ from django.db import Error, connection
 
 from queues import circuits, heartbeat, hooks, perspectives
 from queues.conf import conf
-from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
 from queues.drainer import dispatch, record, watchdog
@@ -27,6 +26,7 @@ from queues.drainer.delivery import Result
 from queues.drainer.execute import JobRunner
 from queues.drainer.lanes import Lane
 from queues.drainer.threads import Threads, get_threads
+from queues.logs import get_logger
 from queues.store import claims, counters
 from queues.store.workers import RunningMessage
 

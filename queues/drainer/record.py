@@ -15,11 +15,11 @@ from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
-from queues.core.logs import get_logger
 from queues.core.outcomes import Cause, OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
+from queues.logs import get_logger
 from queues.store import claims
 
 log = get_logger(__name__)

@@ -9,13 +9,13 @@ from typing import NoReturn
 
 from queues import heartbeat
 from queues.conf import conf
-from queues.core.logs import get_logger
 from queues.drainer import dispatch
 from queues.drainer.claim import Claim
 from queues.drainer.crash_journal import State
 from queues.drainer.crash_recovery import recover_journal
 from queues.drainer.delivery import Delivery
 from queues.drainer.threads import get_threads
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -9,7 +9,7 @@ from threading import Timer
 from django.db import Error as DatabaseError
 from django.db import connection, transaction
 
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -3,8 +3,8 @@
 from typing import Any
 
 from queues.core.json_text import dump_json
-from queues.core.masking import mask
-from queues.core.redaction import mask_text
+from queues.masking.documents import mask
+from queues.masking.text import mask_text
 from tests.bench.harness import Bench
 from tests.bench.masking_samples import INNOCENT, SECRETS
 

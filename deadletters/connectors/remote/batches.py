@@ -18,7 +18,7 @@ from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.json_text import RawJSON
 from queues.core.payloads import exceeds_depth, fold_nested, parse_members
-from queues.core.redaction import mask_tokens
+from queues.masking.text import mask_tokens
 
 MAX_RECORDS = 500
 MAX_JSON_PARTS = 1_000_000

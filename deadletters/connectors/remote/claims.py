@@ -27,10 +27,10 @@ from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
-from queues.core.redaction import mask_tokens
 from queues.core.sources import OUTBOX, Queue
 from queues.drainer import record
 from queues.drainer.delivery import Delivery, Result
+from queues.masking.text import mask_tokens
 from queues.models import OutboxMessage
 from queues.store.claims import Lease
 from queues.store.controls import database_now

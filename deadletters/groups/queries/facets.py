@@ -23,7 +23,7 @@ from deadletters.groups.queries import counts
 from deadletters.letters.search import fold
 from deadletters.models import RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME, TYPE_PREFIX
-from queues.core.redaction import mask_subject, mask_text
+from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 10_000
 """The number of newest letters that are counted for a facet without an index."""

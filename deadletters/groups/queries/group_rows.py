@@ -12,7 +12,7 @@ from deadletters.core import visits
 from deadletters.core.db import fetch_all
 from deadletters.groups.queries import counts, sources
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 TREND_HOURS = 24
 NOTE_LENGTH = 120

@@ -16,7 +16,7 @@ from deadletters.groups.queries.sources import SOURCE_GROUPS
 from deadletters.letters import search
 from deadletters.letters.masked import get_view_version
 from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 COUNT_CAP = 10_000
 SCAN_LIMIT = 20_000

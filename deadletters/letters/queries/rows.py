@@ -12,7 +12,7 @@ from deadletters.letters.actions import TRIAGE_COLUMNS
 from deadletters.letters.search import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
 from deadletters.parsing.error_lines import get_error_line
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 LIST_FIELDS = (
     "dead_letter_id",

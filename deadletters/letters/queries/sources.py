@@ -6,7 +6,7 @@ from django.utils.translation import gettext as _
 from deadletters.connectors.registry import get_connectors
 from deadletters.filters import MAX_TEXT, OTHER_SOURCES, SOURCES
 from deadletters.models import GroupDelta, RemoteSource, SourceCount
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 MAX_SOURCES = 500
 _NAMES = {table: name for name, table in SOURCES.items()}

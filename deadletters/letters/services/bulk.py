@@ -25,7 +25,7 @@ from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.notes import clean_note, find_duplicates
 from deadletters.letters.services.triage import find_refused_retries, get_action, record_changes, save_values
 from deadletters.models import DeadLetter, Note
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 MAX_LETTERS = 10_000
 BATCH_ROWS = 500

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from deadletters.common.text import make_storable
 from deadletters.core.exceptions import reason_required
 from deadletters.core.fields import MAX_REASON
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 
 @dataclass(frozen=True, kw_only=True)

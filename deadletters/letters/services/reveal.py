@@ -21,7 +21,7 @@ from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter
 from deadletters.parsing.hexdump import hexdump
 from queues.core.json_text import dump_json
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 MAX_VALUE_LENGTH = 16_000
 HEXDUMP_BYTES = 4_096

@@ -27,7 +27,7 @@ from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 from deadletters.policies.decisions import apply_policies
 from queues import wakeups
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 from queues.models import Source
 
 _ACTION_BY_DISPOSITION: Mapping[object, str] = {

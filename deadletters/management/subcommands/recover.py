@@ -43,7 +43,7 @@ from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries import runs
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 NOT_ACKNOWLEDGED = "Nothing was sent. Pass --acknowledge-warnings to recover letters that have warnings."
 

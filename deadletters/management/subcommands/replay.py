@@ -16,7 +16,7 @@ from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, U
 from deadletters.parsing.stack_traces import clean_error_text, parse_error_text
 from deadletters.parsing.stack_traces.python import starts_with_summary
 from queues.core.exceptions import CannotReplay, NoHandler
-from queues.core.redaction import MASK, mask_text
+from queues.masking.text import MASK, mask_text
 from queues.replay import Replay, load_replay
 from queues.rollback import check_deferred_constraints, roll_back_writes
 

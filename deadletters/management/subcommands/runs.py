@@ -29,7 +29,7 @@ from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import Wait, get_wait
 from deadletters.reports.export_records import serialize_item, serialize_run, serialize_run_status
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 MAX_ROWS = 1_000_000
 

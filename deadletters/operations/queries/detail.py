@@ -10,8 +10,8 @@ from deadletters.letters.masked import PARAMETERS, mask_column, select_json, sel
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
 from deadletters.parsing.masked_payloads import mask_payload
-from queues.core.masking import MaskedJSON
 from queues.core.sources import PERSPECTIVES
+from queues.masking.documents import MaskedJSON
 from queues.models import StoredEvent
 from queues.store.controls import database_now
 

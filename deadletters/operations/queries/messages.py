@@ -17,9 +17,9 @@ from queues import stats
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import RetryLimits, attempts_used
-from queues.core.redaction import mask_and_truncate
 from queues.core.registry import Handler, registry
 from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL, Queue
+from queues.masking.text import mask_and_truncate
 from queues.models import (
     CircuitState,
     DeliveryLogEntry,

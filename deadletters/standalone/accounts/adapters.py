@@ -21,7 +21,7 @@ from deadletters.audit.log import Actor, record_refusal
 from deadletters.core import visits
 from deadletters.core.requests import get_client_address
 from deadletters.standalone.accounts import sessions
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -24,7 +24,7 @@ from requests import RequestException
 from deadletters.audit.log import Actor, record
 from deadletters.standalone.accounts.sessions import is_second_factor_required, set_session_deadline
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

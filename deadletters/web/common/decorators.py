@@ -31,7 +31,7 @@ from deadletters.web.common.http import (
     get_viewer_timezone,
     wants_fragment,
 )
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

@@ -20,7 +20,7 @@ from deadletters.letters.descriptions import described, group_title
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.models import Disposition, FailureGroup, GroupState
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField, VersionedActionForm
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None, "muted_until_count": None}
 MUTE_DURATIONS = {"1h": timedelta(hours=1), "24h": timedelta(hours=24), "7d": timedelta(days=7)}

@@ -27,7 +27,7 @@ from deadletters.models import DeadLetter
 from deadletters.parsing.error_lines import get_error_line
 from deadletters.parsing.patches import set_arguments
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 STATE_COLUMNS = ("recovery_status", "operator_disposition", "decided_at", "occurrence_count", "edited_version")
 

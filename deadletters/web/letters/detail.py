@@ -37,8 +37,8 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.letters.action_forms import DownloadForm, RecoverForm, RevealForm, TriageActionForm
-from queues.core.masking import MaskedJSON
-from queues.core.redaction import MASK
+from queues.masking.documents import MaskedJSON
+from queues.masking.text import MASK
 
 LIST_PARAM = "in"
 """The query parameter that holds the query string of the list from which the letter was opened."""

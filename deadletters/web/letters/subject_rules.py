@@ -27,7 +27,7 @@ from deadletters.reports import subject_fields
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.params import allow_params
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 
 
 class SubjectRuleForm(ActionForm):

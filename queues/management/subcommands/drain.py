@@ -11,11 +11,11 @@ from django.db import Error, connection
 
 from queues import heartbeat
 from queues.conf import conf
-from queues.core.logs import get_logger
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import SHORT_NAMES
 from queues.drainer import drain
 from queues.drainer.threads import close_threads
+from queues.logs import get_logger
 from queues.store import partitions
 from queues.transports.kombu import close_all
 

@@ -11,8 +11,8 @@ from tqdm import tqdm
 
 from queues import rebuild
 from queues.core.messages import stream_uuid
-from queues.core.redaction import mask_text
 from queues.core.registry import Projection, registry
+from queues.masking.text import mask_text
 from queues.models import PendingRebuild, StoredEvent
 
 

@@ -27,7 +27,7 @@ from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import publish
 from queues.core.exceptions import PublishUnconfirmed
-from queues.core.redaction import mask_text
+from queues.masking.text import mask_text
 from queues.models import Destination, OutboxMessage
 from queues.testing import drain
 from tests.support.connectors import WEBHOOK_CONFIG, MemoryConnector, build_message, recover_and_drain

@@ -5,7 +5,7 @@ from django.utils import timezone
 
 from deadletters.connectors.remote.tokens import authenticate, issue_token
 from deadletters.models import RemoteSource, SourceToken
-from queues.core.redaction import MASK, mask_text
+from queues.masking.text import MASK, mask_text
 
 pytestmark = pytest.mark.django_db
 

@@ -12,7 +12,7 @@ from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryRun
 from deadletters.models.reasons import ItemReason
 from deadletters.parsing.patches import Patch
 from deadletters.recovery import patching
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.runs import start_run
 
 HEADERS = {"task": "test.N", "id": "1"}

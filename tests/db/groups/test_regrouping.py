@@ -22,7 +22,7 @@ from deadletters.policies import apply
 from deadletters.policies.decisions import decide
 from deadletters.recovery.queries.runs import list_group_runs
 from queues import attributed, handles, send
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from queues.testing import drain
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group

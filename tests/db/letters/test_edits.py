@@ -10,7 +10,7 @@ from deadletters.core.exceptions import error_field
 from deadletters.letters import services
 from deadletters.letters.services import edit as edits
 from deadletters.models import DeadLetter, DeadLetterPayload, OperatorAction, RecoveryStatus
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.editing import edit, payload_of, restore, set_raw
 from tests.support.factories import create_letter, create_user
 

@@ -18,7 +18,7 @@ from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, Disposition, FailureGroup, Note, OperatorAction, RecoveryStatus
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.factories import create_letter, create_user
 from tests.support.shell import parse_json_lines, run
 

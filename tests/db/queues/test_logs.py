@@ -7,8 +7,8 @@ import structlog
 from django.conf import settings
 from structlog.testing import capture_logs
 
-from queues.core.logs import MAX_VALUE_LENGTH, get_logger
-from queues.core.redaction import MASK
+from queues.logs import MAX_VALUE_LENGTH, get_logger
+from queues.masking.text import MASK
 
 SECRET = "hunter2" * 2
 URL = f"amqp://shop:{SECRET}@broker/"

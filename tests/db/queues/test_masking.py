@@ -4,7 +4,7 @@ import pytest
 from django.urls import reverse
 
 from queues import Subject, attribute, send
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.roundtrip import TYPE, drain_until_dead_lettered, logged_in_client, register_failing_handler
 
 SECRET = "hunter2"

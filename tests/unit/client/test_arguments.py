@@ -20,7 +20,7 @@ from kombu.serialization import loads
 
 from deadletters.client.capture import describe_decode_error
 from deadletters.common.json_view import WORKER_LIMITS, ViewLimits, build_view
-from queues.core.secrets.text import NAME_FIELDS, VALUE_FIELDS
+from queues.masking.secrets.text import NAME_FIELDS, VALUE_FIELDS
 
 PRIVATE = "private-text"
 

@@ -11,7 +11,7 @@ from deadletters.client.capture import _describe_parameters
 from deadletters.client.worker import _describe_error
 from deadletters.common.calls import get_parameters, name_arguments
 from deadletters.management.subcommands.replay import is_same_failure
-from queues.core.masking import mask, mask_json
+from queues.masking.documents import mask, mask_json
 
 SECRET = "hunter" + "2"
 

@@ -8,7 +8,7 @@ import pytest
 from deadletters.parsing import attributes as parsing
 from deadletters.parsing.attributes import MAX_JSON_LENGTH
 from deadletters.reports.common_attributes import Finding, compare
-from queues.core.masking import mask_json
+from queues.masking.documents import mask_json
 
 
 def extract_attributes(payload, headers):

@@ -17,7 +17,7 @@ from deadletters.parsing.editable_json import (
     restore_secrets,
 )
 from queues.core.json_text import dump_json
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(max_size=20),

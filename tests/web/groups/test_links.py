@@ -14,7 +14,7 @@ from deadletters.core import links
 from deadletters.groups import refingerprint, rollup
 from deadletters.models import FailureGroup, Generation, GroupHour
 from deadletters.standalone.config_file import read_config_file
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.factories import create_letter
 from tests.support.html import get_links, get_text
 

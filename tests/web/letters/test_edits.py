@@ -6,7 +6,7 @@ import pytest
 
 from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter, LegalHold, OperatorAction, RecoveryStatus
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from queues.models import InboxMessage
 from tests.support.editing import edit, payload_of
 from tests.support.factories import create_letter, create_user

@@ -12,7 +12,7 @@ from django.urls import reverse
 from deadletters.letters import masked, services
 from deadletters.letters.services.edit import get_draft
 from deadletters.models import DeadLetter, OperatorAction
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.editing import edit
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_text, select

@@ -24,7 +24,7 @@ from deadletters.common.failures.failure import attribution
 from deadletters.management.subcommands.replay import is_same_failure
 from deadletters.models import DeadLetter
 from queues import Terminal, append_event, handles, projects, send, testing
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from queues.perspectives import subscribe
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter

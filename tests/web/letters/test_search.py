@@ -21,7 +21,7 @@ from deadletters.letters.queries import listing, text_search
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry
 from deadletters.reports import export_letters
 from queues import periodic
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.api import APIClient
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_text, select, select_one

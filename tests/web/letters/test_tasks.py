@@ -11,7 +11,7 @@ from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
 from deadletters.parsing.patches import Patch, PatchMismatch
 from deadletters.reports.common_attributes import compare
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, get_invalid_fields, get_text, select

@@ -15,7 +15,7 @@ from deadletters.letters import search, services
 from deadletters.models import FailureGroup, GroupFingerprint, Note, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.reports import subject_detail as queries
 from queues.core.messages import stream_uuid
-from queues.core.redaction import MASK
+from queues.masking.text import MASK
 from queues.models import Stream
 from tests.support.factories import NOON, create_letter
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one

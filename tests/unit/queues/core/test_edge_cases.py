@@ -8,8 +8,8 @@ import pytest
 
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject, attribute, attribution, detail
 from queues.core.exceptions import InvalidMessage, PayloadUnreadable
-from queues.core.masking import mask
 from queues.core.payloads import PLACEHOLDER_KEY, PayloadLimits, decode_payload, encode_bytes, encode_payload
+from queues.masking.documents import mask
 from tests.support.raising import raised
 
 LIMITS = PayloadLimits()

@@ -14,7 +14,7 @@ from kombu.exceptions import OperationalError as BrokerError
 from deadletters.standalone.demo.orders import generate_orders
 from deadletters.standalone.demo.tasks import award_loyalty_points, book_revenue
 from queues import send
-from queues.core.logs import get_logger
+from queues.logs import get_logger
 
 log = get_logger(__name__)
 

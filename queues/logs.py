@@ -4,7 +4,7 @@ from typing import Any
 
 import structlog
 
-from queues.core.redaction import mask_and_truncate, mask_text
+from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_VALUE_LENGTH = 2_000
 """Characters that are logged of a value. The event and its traceback are not truncated."""

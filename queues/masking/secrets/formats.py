@@ -5,7 +5,7 @@ from base64 import b64decode
 from collections.abc import Iterator
 
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
-from queues.core.secrets.values import is_empty, is_known_word, is_plain_word
+from queues.masking.secrets.values import is_empty, is_known_word, is_plain_word
 
 Span = tuple[int, int]
 

@@ -11,8 +11,8 @@ from deadletters.common.text import excerpt, excerpt_ends, truncate
 from queues.conf import QueueSettings
 from queues.core.exceptions import InvalidSetting
 from queues.core.json_text import MAX_DEPTH
-from queues.core.masking import mask
-from queues.core.redaction import MASK, TOO_COMPLEX, Budget, is_secret, mask_and_truncate, mask_subject, mask_text
+from queues.masking.documents import mask
+from queues.masking.text import MASK, TOO_COMPLEX, Budget, is_secret, mask_and_truncate, mask_subject, mask_text
 
 SECRET = "hunter2-s3cr3t"
 

@@ -1,6 +1,6 @@
 """Mask secrets in payloads, headers and error messages.
 
-Masking is a heuristic based on field names and well-known formats; the rules are in `queues.core.secrets`. The
+Masking is a heuristic based on field names and well-known formats; the rules are in `queues.masking.secrets`. The
 MASK_KEYS and MASK_PATTERNS settings add to them, and MASK_EXEMPT_KEYS exempts field names.
 """
 
@@ -17,11 +17,11 @@ from django.conf import settings
 
 from deadletters.common.text import truncation_marker
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
-from queues.core import secrets
-from queues.core.secrets.formats import Span, count_triggers, find_at_cuts, find_by_syntax, find_keys
-from queues.core.secrets.names import Names, fold_case
-from queues.core.secrets.text import COMMON_FIELDS, NAME_FIELDS, VALUE_FIELDS, find_by_name
-from queues.core.secrets.values import is_secret_value
+from queues.masking import secrets
+from queues.masking.secrets.formats import Span, count_triggers, find_at_cuts, find_by_syntax, find_keys
+from queues.masking.secrets.names import Names, fold_case
+from queues.masking.secrets.text import COMMON_FIELDS, NAME_FIELDS, VALUE_FIELDS, find_by_name
+from queues.masking.secrets.values import is_secret_value
 
 MASK = "••••••"
 

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from queues.conf import QueueSettings
-from queues.core import redaction
 from queues.core.exceptions import InvalidSetting
-from queues.core.redaction import (
+from queues.masking import text as redaction
+from queues.masking.text import (
     MASK,
     find_secret_keys,
     get_rules_version,

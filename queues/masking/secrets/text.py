@@ -3,9 +3,9 @@
 import re
 from collections.abc import Iterator
 
-from queues.core.secrets.formats import Span
-from queues.core.secrets.names import Kind, Names
-from queues.core.secrets.values import (
+from queues.masking.secrets.formats import Span
+from queues.masking.secrets.names import Kind, Names
+from queues.masking.secrets.values import (
     is_diagnosis,
     is_empty,
     is_known_word,

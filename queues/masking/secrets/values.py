@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from queues.core.secrets.names import MAX_NAME_LENGTH, Kind, to_set
+from queues.masking.secrets.names import MAX_NAME_LENGTH, Kind, to_set
 
 # Words that say what is wrong with a secret.
 _DIAGNOSES = to_set("""

@@ -1,4 +1,4 @@
-"""The rules by which `queues.core.redaction` recognises a secret.
+"""The rules by which `queues.masking.text` recognises a secret.
 
 They run on untrusted input, so every pattern must take linear time: quantifiers are possessive or bounded, and an
 unterminated value is consumed instead of rescanned.

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.text import truncate
-from queues.core import masking
 from queues.core.json_text import JSONReader, dump_json, join_pointer
-from queues.core.masking import MAX_CHARACTERS, MAX_VALUES, mask, mask_json
-from queues.core.redaction import MASK
+from queues.masking import documents as masking
+from queues.masking.documents import MAX_CHARACTERS, MAX_VALUES, mask, mask_json
+from queues.masking.text import MASK
 
 SECRET = "hunter" + "2x"
 CARD = "4111" + "1" * 12

@@ -1,6 +1,6 @@
 """Mask the secrets in a JSON value. Display, exports, search, reveal and editing all use this one walker.
 
-`redaction` decides which names and texts are secret. This module applies those rules to every key and value, at any
+`masking.text` decides which names and texts are secret. This module applies those rules to every key and value, at any
 size and depth. A value is either examined completely or hidden, because a part of a secret may not be recognised. The
 limits are counts rather than seconds, so every process gets the same result.
 """
@@ -17,7 +17,7 @@ from typing import Any, Self
 from deadletters.common.calls import get_linked_parameters, name_positions
 from deadletters.common.text import make_storable
 from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json, join_pointer
-from queues.core.redaction import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
+from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
 WALKER_VERSION = 2
 """Increase this when a change to this module changes its results, so that stored views are rebuilt."""
