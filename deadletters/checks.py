@@ -21,7 +21,7 @@ from deadletters.conf import conf
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import links
-from deadletters.parsing.decoders import check_decoders
+from deadletters.payloads.decoders import check_decoders
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
 

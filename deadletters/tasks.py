@@ -13,6 +13,7 @@ from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.core.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER
+from deadletters.errors.fingerprints import SQL_VERSION
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search, subject_rules
 from deadletters.letters.services import retention
@@ -30,7 +31,6 @@ from deadletters.models import (
     SubjectDelta,
     SubjectScan,
 )
-from deadletters.parsing.fingerprints import SQL_VERSION
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from queues import periodic, schedule, wakeups

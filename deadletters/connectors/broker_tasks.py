@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from deadletters.client.messages import is_task
-from deadletters.parsing import compression
+from deadletters.payloads import compression
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
 _OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")

@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from deadletters.common.failures.failure import Failure
-from deadletters.parsing.fingerprints import CUSTOM_KEY
+from deadletters.errors.fingerprints import CUSTOM_KEY
 from queues.core.outcomes import FailureReason
 
 _TYPE_HEADERS = ("MT-Fault-MessageType", "NServiceBus.EnclosedMessageTypes", "__TypeId__", "ce-type", "task", "type")

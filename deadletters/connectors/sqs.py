@@ -17,7 +17,7 @@ from deadletters.common.failures.failure import Failure
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.options import check_queue_options
-from deadletters.parsing.fingerprints import CUSTOM_KEY
+from deadletters.errors.fingerprints import CUSTOM_KEY
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal

@@ -32,9 +32,9 @@ from deadletters.connectors.sightings import BROKER, WORKER, Sightings
 from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
+from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
+from deadletters.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RecoveryStatus, RemoteSource
-from deadletters.parsing.error_lines import MAX_LINE_LENGTH, mask_error_line
-from deadletters.parsing.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from queues import hooks
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage

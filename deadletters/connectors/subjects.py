@@ -19,7 +19,7 @@ from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.text import excerpt
 from deadletters.conf import conf
 from deadletters.models import SubjectRule
-from deadletters.parsing.masked_payloads import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
 from queues.core.json_text import RawJSON
 from queues.core.sources import SHORT_NAMES
 from queues.masking.documents import mask_json

@@ -10,10 +10,10 @@ from deadletters.common.text import escape_controls, excerpt_ends
 from deadletters.conf import conf
 from deadletters.core import links
 from deadletters.core.labels import display_name, source_label
+from deadletters.errors.error_lines import get_error_line
+from deadletters.errors.tracebacks import PartKind, split_traceback
 from deadletters.groups.queries import sources
 from deadletters.models import DeadLetter, FailureGroup, Generation, GroupHour
-from deadletters.parsing.error_lines import get_error_line
-from deadletters.parsing.tracebacks import PartKind, split_traceback
 from queues.conf import UNVERSIONED
 from queues.masking.text import mask_and_truncate
 

@@ -16,6 +16,7 @@ from django.db.models import F, Q, QuerySet
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 
+from deadletters.errors.fingerprints import CUSTOM_KEY, SQL_VERSION, compute_fingerprint
 from deadletters.groups import regrouping, rollup
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
 from deadletters.models import (
@@ -27,7 +28,6 @@ from deadletters.models import (
     Occurrence,
     RecoveryStatus,
 )
-from deadletters.parsing.fingerprints import CUSTOM_KEY, SQL_VERSION, compute_fingerprint
 from deadletters.policies import apply
 from deadletters.policies.decisions import apply_policies
 

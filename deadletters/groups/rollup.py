@@ -9,9 +9,9 @@ from django.db import connection, transaction
 from django.db.models import Exists, OuterRef
 from django.db.models.functions import Now
 
+from deadletters.errors.fingerprints import SQL_VERSION
 from deadletters.letters import descriptions
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupHour, GroupState, HourlyTotal, MinuteTotal
-from deadletters.parsing.fingerprints import SQL_VERSION
 
 DELTA_BATCH_SIZE = 20_000
 DESCRIBE_BATCH_SIZE = 200

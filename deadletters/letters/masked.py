@@ -31,8 +31,8 @@ from psycopg import errors
 
 from deadletters.common.calls import MAX_PARAMETERS_LENGTH
 from deadletters.models import DeadLetter
-from deadletters.parsing.decoders import describe_decoders
-from deadletters.parsing.masked_payloads import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.payloads.decoders import describe_decoders
+from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
 from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 

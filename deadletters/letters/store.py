@@ -17,8 +17,8 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.subjects import add_subjects, has_subject_rules
 from deadletters.connectors.transport import find_secrets, load_letters
 from deadletters.core import wakeups
+from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter
-from deadletters.parsing.fingerprints import CUSTOM_KEY, compute_fingerprint
 from queues import outbox
 from queues.conf import conf
 from queues.core.dead_letters import (

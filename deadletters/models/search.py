@@ -22,7 +22,7 @@ class LetterSearchEntry(models.Model):
         text: The error lines and the message type, folded for searching.
         payload: The payload as JSON text, folded for searching.
         hidden_reason: Why all or part of the payload is hidden, or "" if `payload` is complete.
-        attributes: See `parsing.attributes`.
+        attributes: See `payloads.attributes`.
         is_incomplete: The payload or the headers are hidden in any part, or too large for `attributes`.
     """
 

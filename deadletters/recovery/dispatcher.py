@@ -18,7 +18,7 @@ from deadletters.core.exceptions import error_message
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.reasons import StopReason
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, probes, store, waits
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.snapshot import take_snapshot

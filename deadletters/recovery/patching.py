@@ -20,8 +20,8 @@ from deadletters.letters.queries import versions
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun
 from deadletters.models.reasons import ItemReason, format_reason
-from deadletters.parsing.editable_json import DiffLine
-from deadletters.parsing.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
+from deadletters.payloads.editable_json import DiffLine
+from deadletters.payloads.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
 from queues.conf import conf

@@ -26,7 +26,7 @@ from deadletters.filters.selection import Letters, Matching, Replay, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
 from deadletters.models.reasons import ItemReason, StopReason
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import probes, snapshot, store
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.plan import Plan

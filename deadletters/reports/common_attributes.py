@@ -18,8 +18,8 @@ from deadletters.letters.queries import listing
 from deadletters.letters.search import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
 from deadletters.models.subjects import IS_AMONG_FIRST
-from deadletters.parsing.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
-from deadletters.parsing.celery_tasks import PROTOCOL_HEADERS
+from deadletters.payloads.attributes import MAX_ATTRIBUTE_LENGTH, MISSING, ROOTS
+from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
 from queues.masking.text import mask_subject, mask_text
 
 SAMPLE_SIZE = 200

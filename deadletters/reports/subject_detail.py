@@ -14,6 +14,8 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import source_label
+from deadletters.errors.error_lines import mask_error_line
+from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.filters import Cursor, CursorPage
 from deadletters.groups.queries import counts
 from deadletters.letters.queries.detail import MAX_NOTES, get_stream_name
@@ -31,8 +33,6 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
-from deadletters.parsing.error_lines import mask_error_line
-from deadletters.parsing.stack_traces import MAX_TEXT_LENGTH
 from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store.controls import count_stream_messages

@@ -15,7 +15,7 @@ from deadletters.letters.masked import read_letters
 from deadletters.letters.subject_rules import read_document
 from deadletters.models import DeadLetter, SubjectRule
 from deadletters.models.subjects import MAX_EXPRESSION_LENGTH
-from deadletters.parsing.celery_tasks import PROTOCOL_HEADERS
+from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
 from queues.masking.text import mask_text
 
 SAMPLE_SIZE = 100

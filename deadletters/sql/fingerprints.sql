@@ -1,4 +1,4 @@
--- Fingerprints for letters that are written by SQL. See parsing/fingerprints.py for the versions. No locks.
+-- Fingerprints for letters that are written by SQL. See errors/fingerprints.py for the versions. No locks.
 
 -- Version 1, compatible with Whizbang. It must not change.
 --

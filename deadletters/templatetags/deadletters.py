@@ -31,13 +31,13 @@ from deadletters.core.labels import (
     source_label,
 )
 from deadletters.core.reasons import get_source_reason, get_system
+from deadletters.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
 from deadletters.letters.actions import BULK_ACTIONS, Action
 from deadletters.letters.descriptions import described, group_title
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
 from deadletters.operations.queries.usage import list_shown_queues
-from deadletters.parsing.tracebacks import ChainedException, Relation, split_traceback
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_subject, mask_text
 

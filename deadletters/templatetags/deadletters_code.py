@@ -14,9 +14,9 @@ from pygments.token import Comment, Name, Number, Text
 
 from deadletters.conf import conf
 from deadletters.core import links
+from deadletters.errors.tracebacks import parse_application_frame
 from deadletters.models import DeadLetter
-from deadletters.parsing import json_display
-from deadletters.parsing.tracebacks import parse_application_frame
+from deadletters.payloads import json_display
 from queues.masking.documents import MaskedJSON
 
 register = template.Library()

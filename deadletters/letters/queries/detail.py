@@ -11,6 +11,8 @@ from django.db.models import Q
 from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
+from deadletters.errors.error_lines import mask_error_line
+from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.letters.masked import with_contents
 from deadletters.letters.queries.versions import get_versions
 from deadletters.models import (
@@ -24,8 +26,6 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryStatus,
 )
-from deadletters.parsing.error_lines import mask_error_line
-from deadletters.parsing.stack_traces import MAX_TEXT_LENGTH
 from queues.core.messages import as_uuid, stream_uuid
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.models import StoredEvent

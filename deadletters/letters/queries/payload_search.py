@@ -10,7 +10,7 @@ from django.db.models.lookups import GreaterThan
 from deadletters.filters import LetterFilter
 from deadletters.letters.search import fold, get_current_entries
 from deadletters.models import DeadLetter, LetterSearchEntry
-from deadletters.parsing.attributes import MISSING, get_root
+from deadletters.payloads.attributes import MISSING, get_root
 
 # Pages put spaces between the parts of a JSON document, and the stored text has none.
 _JSON_SPACE = re.compile(r'(?<=":)\s+|(?<=[,{\[])\s+(?=")')

@@ -8,10 +8,10 @@ from uuid import UUID
 from django.db.models import Count, Func, IntegerField, Q, Window
 from django.utils.translation import gettext as _
 
+from deadletters.errors.error_lines import get_error_line
 from deadletters.letters.actions import TRIAGE_COLUMNS
 from deadletters.letters.search import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
-from deadletters.parsing.error_lines import get_error_line
 from queues.masking.text import mask_text
 
 LIST_FIELDS = (

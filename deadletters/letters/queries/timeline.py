@@ -13,6 +13,7 @@ from django.utils.translation import gettext_lazy
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label, get_reason_title
 from deadletters.core.reasons import get_occurrence_reason, get_system
+from deadletters.errors.error_lines import mask_error_line
 from deadletters.models import (
     DeadLetter,
     GroupAlias,
@@ -22,7 +23,6 @@ from deadletters.models import (
     RecoveryOutcome,
     RecoveryRun,
 )
-from deadletters.parsing.error_lines import mask_error_line
 from queues.models import DeliveryLogEntry
 
 PAGE_SIZE = 50

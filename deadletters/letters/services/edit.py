@@ -25,8 +25,8 @@ from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.models.reasons import ItemReason
-from deadletters.parsing import celery_tasks, editable_json
-from deadletters.parsing.editable_json import DiffLine, Secret
+from deadletters.payloads import celery_tasks, editable_json
+from deadletters.payloads.editable_json import DiffLine, Secret
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.json_text import dump_json

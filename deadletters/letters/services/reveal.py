@@ -19,7 +19,7 @@ from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter
-from deadletters.parsing.hexdump import hexdump
+from deadletters.payloads.hexdump import hexdump
 from queues.core.json_text import dump_json
 from queues.masking.text import mask_text
 

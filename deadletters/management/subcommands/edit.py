@@ -10,7 +10,7 @@ from deadletters.management.subcommands.base import SUCCESS, Context, UsageError
 from deadletters.management.subcommands.options import (
     add_comment_option,
 )
-from deadletters.parsing.patches import set_arguments
+from deadletters.payloads.patches import set_arguments
 
 
 def register(subparsers: Any) -> None:

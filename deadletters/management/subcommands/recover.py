@@ -38,7 +38,7 @@ from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
 from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.models.reasons import ItemReason
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.preview import build_preview

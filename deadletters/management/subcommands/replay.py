@@ -12,9 +12,9 @@ from django.db import connections
 
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
+from deadletters.errors.stack_traces import clean_error_text, parse_error_text
+from deadletters.errors.stack_traces.python import starts_with_summary
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, UsageError, add_subcommand
-from deadletters.parsing.stack_traces import clean_error_text, parse_error_text
-from deadletters.parsing.stack_traces.python import starts_with_summary
 from queues.core.exceptions import CannotReplay, NoHandler
 from queues.masking.text import MASK, mask_text
 from queues.replay import Replay, load_replay

@@ -9,7 +9,7 @@ from django.db.models import F
 from deadletters.letters.masked import PARAMETERS, mask_column, select_json, select_payload
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
-from deadletters.parsing.masked_payloads import mask_payload
+from deadletters.payloads.masked import mask_payload
 from queues.core.sources import PERSPECTIVES
 from queues.masking.documents import MaskedJSON
 from queues.models import StoredEvent

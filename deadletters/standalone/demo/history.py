@@ -22,6 +22,7 @@ from deadletters.common.calls import describe_parameters
 from deadletters.connectors.base import Batch, ImportedMessage
 from deadletters.connectors.importer import store_records
 from deadletters.connectors.registry import get_connectors
+from deadletters.errors.fingerprints import compute_fingerprint
 from deadletters.filters.letters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.groups.refingerprint import update_groups
@@ -40,7 +41,6 @@ from deadletters.models import (
     RunState,
     SubjectRule,
 )
-from deadletters.parsing.fingerprints import compute_fingerprint
 from deadletters.recovery.plan import Plan
 from deadletters.standalone.demo.handlers.common import get_stream
 from deadletters.standalone.demo.orders import build_order

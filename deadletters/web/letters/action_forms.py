@@ -18,14 +18,14 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.core import dates
 from deadletters.core.digests import get_digest
 from deadletters.core.fields import ReasonField
+from deadletters.errors.error_lines import get_error_line
 from deadletters.letters.actions import ACTIONS, Action
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries.detail import get_last_actor
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter
-from deadletters.parsing.error_lines import get_error_line
-from deadletters.parsing.patches import set_arguments
+from deadletters.payloads.patches import set_arguments
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField
 from queues.masking.text import mask_text
 

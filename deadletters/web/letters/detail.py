@@ -20,6 +20,7 @@ from deadletters.common.calls import read_arguments
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.labels import display_name
+from deadletters.errors.error_lines import mask_error_line
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
@@ -30,7 +31,6 @@ from deadletters.letters.queries import related, streams, timeline
 from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Occurrence
-from deadletters.parsing.error_lines import mask_error_line
 from deadletters.recovery.queries.next_retry import get_next_retry
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission

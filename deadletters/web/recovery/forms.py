@@ -8,7 +8,7 @@ from django import forms
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.fields import LocalDateTimeField, ReasonField
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import plan, probes
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.progress import format_duration

@@ -26,7 +26,7 @@ from deadletters.filters.selection import Matching, get_scope_fingerprint, parse
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters.queries import listing, timeline
 from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, scheduler, services
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.progress import Progress

@@ -10,7 +10,7 @@ from deadletters.connectors import celery
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryRun
 from deadletters.models.reasons import ItemReason
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching
 from queues.masking.text import MASK
 from tests.support.runs import start_run

@@ -39,7 +39,7 @@ from deadletters.models import (
     SourceLimit,
     SubjectCount,
 )
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan

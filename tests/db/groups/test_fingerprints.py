@@ -6,9 +6,9 @@ from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
+from deadletters.errors.fingerprints import cause_fingerprint
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, GroupFingerprint, Occurrence
-from deadletters.parsing.fingerprints import cause_fingerprint
 from queues import send
 from tests.support.factories import create_letter
 from tests.support.rows import move_with_sql

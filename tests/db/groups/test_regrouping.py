@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.core.exceptions import StaleChange
+from deadletters.errors.fingerprints import VERSION
 from deadletters.groups import merging, refingerprint, rollup
 from deadletters.groups.merging import merge_groups, unmerge_group
 from deadletters.groups.queries import lookup
@@ -17,7 +18,6 @@ from deadletters.groups.services import change_group
 from deadletters.letters.queries import timeline
 from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, Disposition, FailureGroup, LegalHold, Occurrence, OperatorAction
-from deadletters.parsing.fingerprints import VERSION
 from deadletters.policies import apply
 from deadletters.policies.decisions import decide
 from deadletters.recovery.queries.runs import list_group_runs

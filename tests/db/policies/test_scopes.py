@@ -8,8 +8,8 @@ import pytest
 from deadletters.connectors.remote.services import add_source, remove_source
 from deadletters.connectors.storage import store_messages
 from deadletters.core.db import fetch_all
+from deadletters.errors import fingerprints
 from deadletters.models import DeadLetter, OperatorAction, RecoveryPolicy, RecoveryStatus
-from deadletters.parsing import fingerprints
 from deadletters.policies import apply
 from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.simulate import Effect, PolicyChange, apply_change, simulate

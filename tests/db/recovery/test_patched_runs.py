@@ -10,7 +10,7 @@ from deadletters.core.exceptions import StaleChange
 from deadletters.filters.selection import Letters
 from deadletters.letters.queries import versions
 from deadletters.models import DeadLetter, DeadLetterPayload, Disposition, OperatorAction, RecoveryRun, RunState
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan

@@ -32,7 +32,7 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.reasons import StopReason
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.policies.apply import process_updates
 from deadletters.recovery import probes, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs

@@ -13,7 +13,7 @@ from deadletters.groups import merging, rollup
 from deadletters.groups.services import change_group
 from deadletters.letters.services.bulk import bulk_triage
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RunKind, RunState
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.policies import apply
 from deadletters.recovery import dispatcher, services, store
 from deadletters.recovery.dispatcher import dispatch_runs

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.models import DeadLetter, ItemState, OperatorAction, RecoveryItem, RecoveryStatus, RunState
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import services, store, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan

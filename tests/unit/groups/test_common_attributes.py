@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from deadletters.parsing import attributes as parsing
-from deadletters.parsing.attributes import MAX_JSON_LENGTH
+from deadletters.payloads import attributes as parsing
+from deadletters.payloads.attributes import MAX_JSON_LENGTH
 from deadletters.reports.common_attributes import Finding, compare
 from queues.masking.documents import mask_json
 

@@ -37,7 +37,7 @@ from deadletters.models import (
 )
 from deadletters.operations import pauses
 from deadletters.operations import services as message_services
-from deadletters.parsing.patches import Patch
+from deadletters.payloads.patches import Patch
 from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import replays

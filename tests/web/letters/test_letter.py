@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus, RunState
-from deadletters.parsing import json_display
+from deadletters.payloads import json_display
 from queues.core.outcomes import FailureReason
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, get_text, select, select_one

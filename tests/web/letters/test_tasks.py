@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 from deadletters.letters.search import update_index
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
-from deadletters.parsing.patches import Patch, PatchMismatch
+from deadletters.payloads.patches import Patch, PatchMismatch
 from deadletters.reports.common_attributes import compare
 from queues.masking.text import MASK
 from tests.support.connectors import configure_memory_connector, recover_and_drain

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from deadletters.parsing.normalize import MAX_MESSAGE_LENGTH, MAX_PATTERN_LENGTH, normalize_message
+from deadletters.errors.normalize import MAX_MESSAGE_LENGTH, MAX_PATTERN_LENGTH, normalize_message
 
 
 def _uuid(rng: Random) -> str:

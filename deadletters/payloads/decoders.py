@@ -22,7 +22,7 @@ from django.utils.module_loading import import_string
 from deadletters.common.introspect import class_name
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.conf import conf
-from deadletters.parsing.compression import GZIP_MAGIC, decompress, is_compressed
+from deadletters.payloads.compression import GZIP_MAGIC, decompress, is_compressed
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.payloads import exceeds_depth, read_metadata
 from queues.core.sources import SHORT_NAMES

@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import dropwhile, pairwise
 from typing import NamedTuple
 
-from deadletters.parsing.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
+from deadletters.errors.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
 
 MAX_FRAMES = 10
 """Application frames used per exception, counted from the innermost."""

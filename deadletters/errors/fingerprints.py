@@ -15,8 +15,8 @@ from hashlib import sha256
 from django.utils.text import capfirst
 
 from deadletters.common.text import escape_controls
-from deadletters.parsing.normalize import normalize_message
-from deadletters.parsing.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
+from deadletters.errors.normalize import normalize_message
+from deadletters.errors.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_text
 

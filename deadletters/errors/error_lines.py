@@ -1,6 +1,6 @@
 """The line that stands for an error in lists, headings and the search index."""
 
-from deadletters.parsing.stack_traces import (
+from deadletters.errors.stack_traces import (
     ParsedException,
     clean_error_text,
     find_headline,

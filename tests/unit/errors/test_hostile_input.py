@@ -2,9 +2,9 @@
 
 import pytest
 
-from deadletters.parsing.editable_json import MAX_DIFF_LINES, diff_lines
-from deadletters.parsing.stack_traces import parse_error_text
-from deadletters.parsing.tracebacks import split_traceback
+from deadletters.errors.stack_traces import parse_error_text
+from deadletters.errors.tracebacks import split_traceback
+from deadletters.payloads.editable_json import MAX_DIFF_LINES, diff_lines
 from tests.support.error_texts import HEADER
 
 LENGTH = 400_000

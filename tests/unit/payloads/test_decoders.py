@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from msgpack import ExtType, Timestamp, packb
 
 from deadletters.checks import check_settings
-from deadletters.parsing.decoders import LIMITS, MAX_BYTES, decode_body, describe_decoders
+from deadletters.payloads.decoders import LIMITS, MAX_BYTES, decode_body, describe_decoders
 from queues.core.exceptions import InvalidSetting, PayloadUnreadable
 
 VALUE = {"order_id": 42, "note": "café"}

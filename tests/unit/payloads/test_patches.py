@@ -6,7 +6,7 @@ import pytest
 from django.core.exceptions import ValidationError
 
 from deadletters.models.reasons import ItemReason
-from deadletters.parsing.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch
+from deadletters.payloads.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch
 
 SECRETS = json.dumps(
     {

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from deadletters.common.json_view import LIMIT_NOTICE
-from deadletters.parsing.decoders import decode_body
+from deadletters.payloads.decoders import decode_body
 from queues.core.exceptions import PayloadUnreadable
 from queues.masking.documents import MaskedJSON, mask_json
 

@@ -6,8 +6,8 @@ import traceback
 import pytest
 
 from deadletters.common.failures.failure import attribution
-from deadletters.parsing.error_lines import mask_error_line, mask_other_error_lines
-from deadletters.parsing.fingerprints import compute_fingerprint
+from deadletters.errors.error_lines import mask_error_line, mask_other_error_lines
+from deadletters.errors.fingerprints import compute_fingerprint
 
 
 def raised(exception, cause=None, note=None):

@@ -4,14 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.parsing.fingerprints import (
+from deadletters.errors.fingerprints import (
     MAX_TITLE_LENGTH,
     VERSION,
     Fingerprint,
     cause_fingerprint,
     compute_fingerprint,
 )
-from deadletters.parsing.stack_traces.python import MAX_FRAMES
+from deadletters.errors.stack_traces.python import MAX_FRAMES
 from queues.core.outcomes import Terminal
 from tests.support.error_texts import (
     BASE,

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from deadletters.common.failures.failure import attribution
 from deadletters.common.text import escape_controls
-from deadletters.parsing.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
-from deadletters.parsing.normalize import MAX_PATTERN_LENGTH
+from deadletters.errors.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
+from deadletters.errors.normalize import MAX_PATTERN_LENGTH
 from tests.support.error_texts import (
     BASE,
     HANDLER_FRAME,

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.parsing.tracebacks import PartKind, Relation, split_traceback
+from deadletters.errors.tracebacks import PartKind, Relation, split_traceback
 
 HEADER = "Traceback (most recent call last):"
 CAUSE = "The above exception was the direct cause of the following exception:"

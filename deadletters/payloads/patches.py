@@ -22,8 +22,8 @@ from deadletters.common.calls import read_arguments
 from deadletters.common.text import make_storable
 from deadletters.core.exceptions import field_error
 from deadletters.models.reasons import ItemReason
-from deadletters.parsing import editable_json
-from deadletters.parsing.editable_json import DiffLine
+from deadletters.payloads import editable_json
+from deadletters.payloads.editable_json import DiffLine
 from queues.core.json_text import JSONObject, RawJSON, dump_json
 from queues.masking.text import MASK, mask_text
 

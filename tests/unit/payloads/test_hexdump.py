@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.parsing.hexdump import hexdump
+from deadletters.payloads.hexdump import hexdump
 
 
 @given(st.binary(max_size=100))

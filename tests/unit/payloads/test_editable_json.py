@@ -7,7 +7,7 @@ from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.parsing.editable_json import (
+from deadletters.payloads.editable_json import (
     MAX_COMPARED_LINES,
     diff_lines,
     dump_indented,

@@ -1,0 +1,1 @@
+"""Decode, display and edit untrusted payloads. Nothing here uses the database."""
