@@ -79,13 +79,13 @@ def measure(name: str, url: str, count: int) -> Sample:
 
 def import_with_connector(url: str, count: int) -> None:
     from deadletters.connectors.importer import run_import
-    from deadletters.connectors.rabbitmq import RabbitMQConnector
+    from deadletters.connectors.rabbitmq.connector import RabbitMQConnector
 
     run_import(RabbitMQConnector("rabbitmq", url=url, queues=[QUEUE]))
 
 
 def import_with_bare_loop(url: str, count: int) -> None:
-    from deadletters.connectors.rabbitmq import BATCH_SIZE
+    from deadletters.connectors.rabbitmq.connector import BATCH_SIZE
 
     with Connection(url) as broker:
         channel, batch = broker.channel(), []

@@ -15,8 +15,10 @@ from django.db import OperationalError, connection
 from kombu import Connection, Producer
 
 from deadletters.client.messages import ROUTING_HEADER, get_own_token
-from deadletters.connectors import TOKEN_HEADER, ConnectorError, rabbitmq, rabbitmq_wire
+from deadletters.connectors import TOKEN_HEADER, ConnectorError
 from deadletters.connectors.importer import run_import, store_batch
+from deadletters.connectors.rabbitmq import connector as rabbitmq
+from deadletters.connectors.rabbitmq import wire as rabbitmq_wire
 from deadletters.connectors.registry import get_connector
 from deadletters.letters.services import edit
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
