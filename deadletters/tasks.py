@@ -8,8 +8,9 @@ from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
 from deadletters.alerts.services import check_rules
-from deadletters.connectors import Connector, importer, workers
-from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
+from deadletters.connectors import Connector, workers
+from deadletters.connectors.importing import importer
+from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.core.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER

@@ -14,7 +14,7 @@ from rest_framework.serializers import (
 )
 
 from deadletters.api.bodies import LetterChanges, ReportedSubject, get_field_name
-from deadletters.connectors.storage import ImportOutcome
+from deadletters.connectors.importing.storage import ImportOutcome
 from deadletters.filters import DISPOSITIONS, STATUSES
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.listing import Skipped

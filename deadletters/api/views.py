@@ -19,7 +19,7 @@ from deadletters.api import bodies, shapes
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import error_response
 from deadletters.audit import queries as audit_queries
-from deadletters.connectors import jsonlines, reporting
+from deadletters.connectors.importing import jsonlines, reporting
 from deadletters.core.permissions import PURGE, RECOVER, REPORT, TRIAGE
 from deadletters.erasure import services as erasure
 from deadletters.filters import (

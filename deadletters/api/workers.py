@@ -37,7 +37,7 @@ from deadletters.api import bodies
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
 from deadletters.conf import conf
-from deadletters.connectors.records import read_fields, read_uuid
+from deadletters.connectors.importing.records import read_fields, read_uuid
 from deadletters.connectors.remote import batches, claims, tokens
 from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout

@@ -26,8 +26,8 @@ from deadletters.common import typed_json
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Redelivery
 from deadletters.connectors.heartbeats import save_heartbeat
-from deadletters.connectors.importer import run_import
-from deadletters.connectors.records import parse_record
+from deadletters.connectors.importing.importer import run_import
+from deadletters.connectors.importing.records import parse_record
 from queues.conf import conf
 from queues.core.outcomes import Terminal
 from queues.masking.text import mask_and_truncate

@@ -13,7 +13,7 @@ from django.utils.translation import ngettext
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors import Connector
-from deadletters.connectors.importer import IMPORT_INTERVAL_SECONDS
+from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector

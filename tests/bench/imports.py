@@ -78,7 +78,7 @@ def measure(name: str, url: str, count: int) -> Sample:
 
 
 def import_with_connector(url: str, count: int) -> None:
-    from deadletters.connectors.importer import run_import
+    from deadletters.connectors.importing.importer import run_import
     from deadletters.connectors.rabbitmq.connector import RabbitMQConnector
 
     run_import(RabbitMQConnector("rabbitmq", url=url, queues=[QUEUE]))

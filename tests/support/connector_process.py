@@ -79,7 +79,7 @@ def main() -> None:
     # SIGKILL would leave the directory behind, and this process keeps no journal.
     settings.JOURNAL_DIR.rmdir()
     django.setup()
-    from deadletters.connectors.importer import run_import
+    from deadletters.connectors.importing.importer import run_import
     from deadletters.connectors.registry import get_connector
     from queues.testing import drain
 

@@ -10,9 +10,9 @@ from django.db.models.functions import Now
 
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ImportedMessage, Redelivery
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importing.importer import run_import
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
-from deadletters.connectors.storage import store_messages
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.letters import services

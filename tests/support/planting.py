@@ -17,8 +17,8 @@ import msgpack
 
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.connectors import ImportedMessage
-from deadletters.connectors.jsonlines import read_batches
-from deadletters.connectors.storage import store_messages
+from deadletters.connectors.importing.jsonlines import read_batches
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.models import DeadLetter
 from queues import append_event, attribute, detail, handles, projects, publish, send
 from queues.core.payloads import PayloadLimits

@@ -8,11 +8,11 @@ from typing import Any
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
 from deadletters.connectors.base import Batch, ImportedMessage, Receipt
-from deadletters.connectors.importer import store_records
-from deadletters.connectors.records import parse_record
+from deadletters.connectors.importing.importer import store_records
+from deadletters.connectors.importing.records import parse_record
+from deadletters.connectors.importing.storage import try_lock_source
 from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.connectors.storage import try_lock_source
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable

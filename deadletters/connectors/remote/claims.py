@@ -19,8 +19,8 @@ from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure
 from deadletters.common.text import excerpt, is_storable_text
 from deadletters.common.tokens import format_token
 from deadletters.connectors.heartbeats import save_heartbeat
+from deadletters.connectors.importing.records import read_fields, read_uuid
 from deadletters.connectors.receipts import find_tokens
-from deadletters.connectors.records import read_fields, read_uuid
 from deadletters.connectors.transport import find_secrets, load_letters
 from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource

@@ -12,9 +12,10 @@ from typing import IO, Any
 from tqdm import tqdm
 
 from deadletters.audit import log
-from deadletters.connectors import Connector, ConnectorError, importer, jsonlines
+from deadletters.connectors import Connector, ConnectorError
+from deadletters.connectors.importing import importer, jsonlines
+from deadletters.connectors.importing.storage import ImportOutcome
 from deadletters.connectors.registry import get_connector, get_connectors
-from deadletters.connectors.storage import ImportOutcome
 from deadletters.core import permissions
 from deadletters.core.rights import get_allowed_sources
 from deadletters.management.subcommands.base import (

@@ -20,7 +20,7 @@ from deadletters.client.brokers import describe_broker
 from deadletters.client.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
 from deadletters.common.calls import describe_parameters
 from deadletters.connectors.base import Batch, ImportedMessage
-from deadletters.connectors.importer import store_records
+from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.registry import get_connectors
 from deadletters.errors.fingerprints import compute_fingerprint
 from deadletters.filters.letters import LetterFilter

@@ -14,9 +14,9 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.alerts.services import MAX_SEPARATE, REARM_AFTER, check_rules
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.remote.services import remove_source
-from deadletters.connectors.storage import store_messages
 from deadletters.groups import rollup
 from deadletters.groups.merging import merge_groups
 from deadletters.groups.services import change_group

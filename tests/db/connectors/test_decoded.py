@@ -10,8 +10,8 @@ import pytest
 from django.db import connection
 from msgpack import packb
 
-from deadletters.connectors.jsonlines import parse_line
-from deadletters.connectors.storage import store_messages
+from deadletters.connectors.importing.jsonlines import parse_line
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.models import DeadLetter
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.protocol import RemoteWorker

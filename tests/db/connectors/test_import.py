@@ -11,9 +11,10 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.common.failures.failure import Failure
-from deadletters.connectors import Batch, ConnectorError, salvage
-from deadletters.connectors.importer import ImportRunning, get_cursor, run_import, store_batch
-from deadletters.connectors.storage import SUCCESS_WARNING, store_messages
+from deadletters.connectors import Batch, ConnectorError
+from deadletters.connectors.importing import salvage
+from deadletters.connectors.importing.importer import ImportRunning, get_cursor, run_import, store_batch
+from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
 from deadletters.groups.refingerprint import update_groups
 from deadletters.models import (
     ConnectorState,

@@ -15,8 +15,8 @@ from kombu import Connection
 from deadletters.common.failures.failure import Failure
 from deadletters.common.tokens import format_token
 from deadletters.connectors import TOKEN_HEADER, Batch, Receipt
-from deadletters.connectors.importer import store_batch
-from deadletters.connectors.jsonlines import FileSource
+from deadletters.connectors.importing.importer import store_batch
+from deadletters.connectors.importing.jsonlines import FileSource
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
 from deadletters.core.db import fetch_all

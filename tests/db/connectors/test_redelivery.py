@@ -12,7 +12,7 @@ from kombu import Connection
 
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import TOKEN_HEADER
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.letters import services
 from deadletters.letters.services import edit

@@ -14,9 +14,9 @@ from django.utils import timezone
 
 from deadletters.client.messages import restart_task
 from deadletters.connectors import Batch
-from deadletters.connectors.importer import store_batch
+from deadletters.connectors.importing.importer import store_batch
+from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
 from deadletters.connectors.registry import get_connectors
-from deadletters.connectors.storage import SUCCESS_WARNING, store_messages
 from deadletters.groups.refingerprint import update_groups
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus

@@ -5,8 +5,8 @@ from uuid import uuid4
 
 import pytest
 
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.remote.services import add_source, remove_source
-from deadletters.connectors.storage import store_messages
 from deadletters.core.db import fetch_all
 from deadletters.errors import fingerprints
 from deadletters.models import DeadLetter, OperatorAction, RecoveryPolicy, RecoveryStatus

@@ -8,9 +8,9 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.common.failures.failure import Failure
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.remote.tokens import authenticate, issue_token
-from deadletters.connectors.storage import store_messages
 from deadletters.groups.queries import trends
 from deadletters.groups.services import change_group
 from deadletters.models import (

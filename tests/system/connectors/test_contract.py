@@ -12,7 +12,7 @@ from django.db import OperationalError, connection
 from django.db.models.functions import Now
 
 from deadletters.connectors import ConnectorError
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
 from deadletters.letters import services
 from deadletters.models import ConnectorState, DeadLetter, Occurrence, RecoveryStatus

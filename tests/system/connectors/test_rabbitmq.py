@@ -16,7 +16,7 @@ from kombu import Connection, Producer
 
 from deadletters.client.messages import ROUTING_HEADER, get_own_token
 from deadletters.connectors import TOKEN_HEADER, ConnectorError
-from deadletters.connectors.importer import run_import, store_batch
+from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.rabbitmq import connector as rabbitmq
 from deadletters.connectors.rabbitmq import wire as rabbitmq_wire
 from deadletters.connectors.registry import get_connector

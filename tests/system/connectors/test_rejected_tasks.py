@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from celery import Celery, current_app
 
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues.testing import drain

@@ -7,7 +7,7 @@ from uuid import UUID, uuid4
 import pytest
 from psycopg.types.json import Jsonb
 
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.whizbang import BATCH_SIZE
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus

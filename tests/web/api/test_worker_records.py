@@ -14,9 +14,9 @@ from django.db import OperationalError
 from deadletters.api.workers import MAX_UPLOADS
 from deadletters.connectors import heartbeats
 from deadletters.connectors.base import Batch
-from deadletters.connectors.importer import store_batch
+from deadletters.connectors.importing.importer import store_batch
+from deadletters.connectors.importing.storage import COPY_WARNING, SUCCESS_WARNING
 from deadletters.connectors.remote import batches, tokens
-from deadletters.connectors.storage import COPY_WARNING, SUCCESS_WARNING
 from deadletters.letters.services.edit import check_task_edit
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceWorker
 from queues.models import OutboxMessage

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from deadletters.audit.log import Actor
 from deadletters.connectors import Batch, ConnectorError
-from deadletters.connectors.importer import store_batch
+from deadletters.connectors.importing.importer import store_batch
 from deadletters.filters.selection import Letters
 from deadletters.groups import refingerprint
 from deadletters.letters import services

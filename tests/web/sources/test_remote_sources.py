@@ -17,11 +17,11 @@ from django.utils import timezone
 from deadletters import tasks
 from deadletters.alerts.conditions import find_silent_connectors
 from deadletters.connectors.celery import LocalDashboard
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importing.importer import run_import
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector, load_all_connectors
 from deadletters.connectors.remote import services
 from deadletters.connectors.remote.tokens import authenticate
-from deadletters.connectors.storage import store_messages
 from deadletters.connectors.workers import MAX_LISTED
 from deadletters.letters.services import recover
 from deadletters.models import (

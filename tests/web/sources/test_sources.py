@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, ConnectorError
-from deadletters.connectors.importer import run_import
+from deadletters.connectors.importing.importer import run_import
 from deadletters.groups.refingerprint import update_groups
 from deadletters.letters.search import update_index
 from deadletters.models import ConnectorState, FailureGroup

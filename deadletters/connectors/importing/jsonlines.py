@@ -7,7 +7,7 @@ from typing import IO
 
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage
-from deadletters.connectors.records import MESSAGE_FIELDS, read_fields, read_message
+from deadletters.connectors.importing.records import MESSAGE_FIELDS, read_fields, read_message
 from deadletters.core.lines import UnreadableFile, read_lines
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable

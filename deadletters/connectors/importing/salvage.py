@@ -9,7 +9,7 @@ from django.db import DataError, Error
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors.base import Connector, ImportedMessage
-from deadletters.connectors.storage import StoredMessage, store_messages
+from deadletters.connectors.importing.storage import StoredMessage, store_messages
 from queues.core.outcomes import FailureReason
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate, mask_tokens

@@ -15,9 +15,9 @@ from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
+from deadletters.connectors.importing.salvage import store_or_salvage
+from deadletters.connectors.importing.storage import ImportOutcome, lock_imports, record_successes
 from deadletters.connectors.receipts import find_tokens, store_receipts
-from deadletters.connectors.salvage import store_or_salvage
-from deadletters.connectors.storage import ImportOutcome, lock_imports, record_successes
 from deadletters.models import ConnectorState, DeadLetter
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate

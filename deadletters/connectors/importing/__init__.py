@@ -1,0 +1,1 @@
+"""The import pipeline, which turns the messages of every connector into dead letters."""
