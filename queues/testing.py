@@ -20,11 +20,11 @@ from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import decode_payload, encode_payload
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
-from queues.drainer import Report, drain_inline
+from queues.drainer import DrainReport, drain_inline
 from queues.replay import load_replay
 
 
-def drain(source: str = INBOX) -> Report:
+def drain(source: str = INBOX) -> DrainReport:
     """Deliver all due messages one at a time, on the test's thread and inside its transaction, if it has one.
 
     Errors of handlers are recorded as they are in production, not raised.

@@ -9,7 +9,7 @@ from django.urls import NoReverseMatch, reverse
 
 from deadletters.common.text import truncate
 from deadletters.core.labels import get_label, get_reason_title
-from deadletters.core.reasons import get_source_reason
+from deadletters.core.source_reasons import get_source_reason
 from deadletters.filters import reason_name
 from deadletters.models import DeadLetter, FailureGroup
 from queues.admin.base import EMPTY, table

@@ -19,7 +19,7 @@ from deadletters.admin.columns import (
 from deadletters.admin.forms import build_triage_form
 from deadletters.core.labels import get_label
 from deadletters.core.permissions import VIEW
-from deadletters.core.reasons import SOURCE_REASONS, has_source_reason
+from deadletters.core.source_reasons import SOURCE_REASONS, has_source_reason
 from deadletters.filters import reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.actions import TRIAGE_ACTIONS

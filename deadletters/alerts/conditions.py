@@ -47,7 +47,7 @@ from deadletters.models import (
     SourceToken,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
-from deadletters.models.reasons import StopReason
+from deadletters.models.run_reasons import StopReason
 from queues.core.sources import BROKER, SOURCES
 from queues.masking.text import mask_text
 from queues.models import ServiceInstance

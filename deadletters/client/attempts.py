@@ -108,7 +108,7 @@ class Attempt:
         return isinstance(retries, int) and retries > self.retries
 
 
-class Report(NamedTuple):
+class TraceResult(NamedTuple):
     """The result of Celery's trace function, with the outcome of an attempt that was not a plain success."""
 
     result: Any
@@ -151,8 +151,8 @@ class ObservedTrace:
             raise
         outcome = self.attempt.outcome
         if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
-            return result if result[0] else Report(result, Outcome(states.RETRY))
-        return result if outcome.state == states.SUCCESS else Report(result, outcome)
+            return result if result[0] else TraceResult(result, Outcome(states.RETRY))
+        return result if outcome.state == states.SUCCESS else TraceResult(result, outcome)
 
 
 def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:

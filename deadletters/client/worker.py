@@ -24,7 +24,7 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.message import Message
 
-from deadletters.client.attempts import Attempt, ObservedTrace, Outcome, Report, take_outcome
+from deadletters.client.attempts import Attempt, ObservedTrace, Outcome, TraceResult, take_outcome
 from deadletters.client.capture import Capture, describe_decode_error
 from deadletters.client.messages import ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.client.reporter import Dashboard, Reporter
@@ -123,7 +123,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def on_result(self, result: Any) -> Any:
         """Take the outcome out of a pool's result, and give Celery the rest."""
-        if isinstance(result, Report):
+        if isinstance(result, TraceResult):
             result, outcome = result
             self.end(outcome)
         elif isinstance(result, tuple) and not result[0]:

@@ -7,7 +7,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, gettext_noop, ngettext
 
 from deadletters.common.text import escape_controls
-from deadletters.core.reasons import SOURCE_REASONS
+from deadletters.core.source_reasons import SOURCE_REASONS
 from deadletters.models import GroupState, ItemState, RecoveryOutcome, RunKind, RunState
 from queues.masking.text import mask_and_truncate
 from queues.models import Source

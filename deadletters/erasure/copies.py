@@ -41,7 +41,7 @@ from deadletters.models import (
 )
 from deadletters.models.activity import ERASED
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
-from deadletters.models.reasons import StopReason
+from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import store
 from deadletters.reports.export_letters import serialize_note
 from queues.core.json_text import dump_json

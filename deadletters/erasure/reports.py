@@ -96,7 +96,7 @@ class Kept:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Report:
+class ErasureReport:
     """The preview, progress or result of an erasure.
 
     Attributes:

@@ -28,7 +28,7 @@ from deadletters.core.rights import get_allowed_sources
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
-from deadletters.erasure.reports import Kept, Report
+from deadletters.erasure.reports import ErasureReport, Kept
 from deadletters.erasure.steps import Step, Steps, filter_former_letters, select_letters
 from deadletters.letters import erased, subject_rules
 from deadletters.letters.services.changes import clean_reason
@@ -44,7 +44,7 @@ RESUME_WITHIN = timedelta(minutes=10)
 """After a longer interruption an erasure starts again, because the tables that it has passed may have changed."""
 
 
-def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_streams: bool = False) -> Report:
+def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_streams: bool = False) -> ErasureReport:
     """Count the letters that an erasure would delete and keep. Nothing is changed."""
     _authorize(user, subject_type, subject_id)
     _refuse_if_held(subject_type, subject_id)
@@ -64,7 +64,7 @@ def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_st
     kept = [group for group in groups if group.code != "purgeable"]
     reason = _("Queued messages, events, older audit entries and other letters that mention the ID.")
     notices.append(Kept(code="mentions", reason=reason))
-    return Report(
+    return ErasureReport(
         state="preview",
         letters=sum(group.count or 0 for group in groups if group.code == "purgeable"),
         remaining_letters=sum(group.count or 0 for group in kept),
@@ -86,7 +86,7 @@ def erase_subject(
     unblock_streams: bool = False,
     restart: bool = False,
     seconds: float | None = None,
-) -> Report:
+) -> ErasureReport:
     """Start or continue the user's erasure of a subject. Call this again for as long as the state is "running".
 
     Each batch is atomic, and includes its audit entries and the progress.
@@ -139,7 +139,7 @@ def erase_subject(
                 return report
         if not has_advanced or time.monotonic() >= deadline:
             remaining = select_letters(subject_type, subject_id).count()
-            return Report(state="running", letters=erasure.erased.get("letters", 0), remaining_letters=remaining)
+            return ErasureReport(state="running", letters=erasure.erased.get("letters", 0), remaining_letters=remaining)
 
 
 def _authorize(user: Any, subject_type: str, subject_id: str) -> log.Actor:
@@ -236,14 +236,14 @@ def _process_batch(step: Step, steps: Steps, position: str | None, size: int) ->
     return None if last is None else str(last)
 
 
-def _build_result(erasure: Erasure, mentions: Mentions, user: Any, *, unblock_streams: bool) -> Report:
+def _build_result(erasure: Erasure, mentions: Mentions, user: Any, *, unblock_streams: bool) -> ErasureReport:
     """Report the letters that are stored now, whatever the steps have seen."""
     letters = select_letters(mentions.type, mentions.id)
     former = DeadLetter.objects.filter(pk__in=erasure.kept_letter_ids).exclude(pk__in=letters)
     sources = get_allowed_sources(user, permissions.PURGE)
     kept = reports.list_kept_letters([letters, former], sources, unblock_streams=unblock_streams)
     copies = dict(erasure.erased)
-    return Report(
+    return ErasureReport(
         state="finished",
         letters=copies.pop("letters", 0),
         copies=copies if erasure.can_reveal else {},

@@ -13,7 +13,7 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.labels import get_label, get_reason_title
-from deadletters.core.reasons import SOURCE_REASONS
+from deadletters.core.source_reasons import SOURCE_REASONS
 from deadletters.filters.base import TimeRangeFilter, term
 from deadletters.filters.fields import (
     MAX_NAME,

@@ -10,7 +10,7 @@ from django.urls import reverse
 from django.utils.functional import cached_property
 from django.utils.translation import gettext_lazy
 
-from deadletters.models.reasons import ItemReason, StopReason, format_reason
+from deadletters.models.run_reasons import ItemReason, StopReason, format_reason
 from queues.core.outcomes import Cause, FailureReason
 from queues.models.fields import timestamps_in_range
 

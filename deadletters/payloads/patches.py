@@ -21,7 +21,7 @@ from jsonpointer import JsonPointer, JsonPointerException, resolve_pointer, set_
 from deadletters.common.calls import read_arguments
 from deadletters.common.text import make_storable
 from deadletters.core.exceptions import field_error
-from deadletters.models.reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads import editable_json
 from deadletters.payloads.editable_json import DiffLine
 from queues.core.json_text import JSONObject, RawJSON, dump_json

@@ -17,7 +17,7 @@ from django.utils import translation
 from deadletters.core.exceptions import error_message
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import RecoveryRun, RunState
-from deadletters.models.reasons import StopReason
+from deadletters.models.run_reasons import StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, probes, store, waits
 from deadletters.recovery.plan import Plan

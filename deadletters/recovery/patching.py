@@ -19,7 +19,7 @@ from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.letters.queries import versions
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun
-from deadletters.models.reasons import ItemReason, format_reason
+from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.payloads.editable_json import DiffLine
 from deadletters.payloads.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch, PatchResult
 from deadletters.recovery import store

@@ -20,7 +20,7 @@ from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.letters import DeadLetterQuerySet
-from deadletters.models.reasons import ItemReason, StopReason
+from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import patching, store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.window import ItemCounts

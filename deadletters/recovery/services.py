@@ -25,7 +25,7 @@ from deadletters.core.rights import get_allowed_sources
 from deadletters.filters.selection import Letters, Matching, Replay, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
-from deadletters.models.reasons import ItemReason, StopReason
+from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import probes, snapshot, store
 from deadletters.recovery.dispatcher import dispatch_run

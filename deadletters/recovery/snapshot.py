@@ -15,7 +15,7 @@ from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import Letters, Matching, Replay, Scope, parse_scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunState
-from deadletters.models.reasons import ItemReason, StopReason
+from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.replays import replayable_letters
 

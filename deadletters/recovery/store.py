@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
-from deadletters.models.reasons import ItemReason, StopReason
+from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
 
 SKIP_BATCH_SIZE = 5_000

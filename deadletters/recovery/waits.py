@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
-from deadletters.models.reasons import format_reason
+from deadletters.models.run_reasons import format_reason
 from deadletters.operations.queries import messages, pauses
 from deadletters.recovery import patching
 from deadletters.recovery.plan import Plan

@@ -15,7 +15,7 @@ from typing import Self
 from django.db.models import Count, Max, Min, Q
 
 from deadletters.models import ItemState, RecoveryRun
-from deadletters.models.reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery.plan import Plan
 from queues.store.controls import database_now
 

@@ -88,7 +88,7 @@ class Finding:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Report:
+class AttributeComparison:
     """The result of comparing a sample of letters with a baseline.
 
     Attributes:
@@ -114,18 +114,18 @@ class Report:
         return self.sample_size < MIN_SAMPLE_SIZE
 
 
-def get_report(filters: LetterFilter, *, now: datetime) -> Report:
+def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
     """Compare the newest letters that match a filter with the newest letters that do not."""
     querysets = listing.get_querysets(filters, now)
     matches = _get_newest(querysets)
     if not matches:
-        return Report()
+        return AttributeComparison()
     # Types have different fields, so comparing a mixture would mostly find differences between the types.
     types = Counter(message_type for _, message_type in matches)
     ((message_type, _),) = types.most_common(1)
     sample_ids = [pk for pk, letter_type in matches if letter_type == message_type][:SAMPLE_SIZE]
     sample = _load_attributes(sample_ids)
-    report = Report(
+    report = AttributeComparison(
         message_type=message_type,
         has_other_types=len(types) > 1,
         sample_size=len(sample),

@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.core import permissions
-from deadletters.core.reasons import get_source_reason
+from deadletters.core.source_reasons import get_source_reason
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries import detail, listing

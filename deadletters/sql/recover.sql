@@ -183,7 +183,7 @@ END $$;
 --     when a user started the item's run.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it or
 --     it is a probe. A replay runs only on the build p_generation. For holds and mutes, see deadletters_get_rejection.
--- Returns one row per request. outcome is 'sent' or an ItemReason (models/reasons.py); error_code is a SQLSTATE.
+-- Returns one row per request. outcome is 'sent' or an ItemReason (models/run_reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
     p_requests jsonb, p_actor text, p_kind text DEFAULT 'manual', p_generation text DEFAULT NULL,

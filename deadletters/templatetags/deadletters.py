@@ -30,7 +30,7 @@ from deadletters.core.labels import (
     letter_count,
     source_label,
 )
-from deadletters.core.reasons import get_source_reason, get_system
+from deadletters.core.source_reasons import get_source_reason, get_system
 from deadletters.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter

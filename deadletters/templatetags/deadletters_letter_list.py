@@ -8,7 +8,7 @@ from django.template.base import FilterExpression, Parser, Token
 from django.utils.translation import gettext as _
 
 from deadletters.core.labels import letter_count
-from deadletters.core.reasons import get_source_reason
+from deadletters.core.source_reasons import get_source_reason
 from deadletters.filters import LetterFilter
 from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS, Action, get_buttons
 from deadletters.letters.queries.counts import LetterCount

@@ -3,6 +3,6 @@
 Start reading at `loop`, which calls `claim`, `execute` and `record` in that order.
 """
 
-from queues.drainer.loop import Report, drain, drain_inline
+from queues.drainer.loop import DrainReport, drain, drain_inline
 
-__all__ = ["Report", "drain", "drain_inline"]
+__all__ = ["DrainReport", "drain", "drain_inline"]

@@ -46,7 +46,7 @@ OCCUPIED_SECONDS = 1
 
 
 @dataclass
-class Report:
+class DrainReport:
     """The results of a drain.
 
     Attributes:
@@ -73,7 +73,7 @@ def drain(
     seconds: float | None = None,
     should_stop: Callable[[], bool] = lambda: False,
     on_backlog: Callable[[str], object] = lambda _source: None,
-) -> Report:
+) -> DrainReport:
     """Deliver messages on worker threads until none is due. Exits the process if a handler is stuck.
 
     Args:
@@ -88,7 +88,7 @@ def drain(
     """
     threads = get_threads()
 
-    def run() -> Report:
+    def run() -> DrainReport:
         try:
             threads.connect()
             _prepare(sources)
@@ -103,7 +103,7 @@ def drain(
     return threads.drain_loop.submit(run).result()
 
 
-def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False) -> Report:
+def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False) -> DrainReport:
     """Deliver due messages one at a time, on the caller's thread and connection. Never exits the process.
 
     This is meant for tests: it works inside a transaction, but it neither renews leases nor interrupts sync handlers.
@@ -149,7 +149,7 @@ class Drain:
         self.claims: set[Claim] = set()
         self.finished: deque[Job] = deque()
         self.uncollected: dict[Claim, list[Job]] = defaultdict(list)
-        self.report = Report()
+        self.report = DrainReport()
         self.outage_at = -math.inf
         """When the drain loop last found the database unavailable, in seconds since the epoch."""
 
@@ -287,7 +287,7 @@ class ThreadedDrain(Drain):
     def is_stopping(self) -> bool:
         return self.error is not None or self.should_stop()
 
-    def run(self) -> Report:
+    def run(self) -> DrainReport:
         # A wake-up is usually for the first queue. Start on it before spending time on the others.
         queues_to_poll = self.queues[:1]
         is_full_poll = False

@@ -14,7 +14,7 @@ from queues.conf import conf
 from queues.core.messages import Message
 from queues.core.payloads import decode_payload
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
-from queues.drainer import Report
+from queues.drainer import DrainReport
 from queues.models import DeliveryLogEntry
 from queues.perspectives import subscribe
 from queues.store import claims
@@ -82,7 +82,7 @@ class SourceDriver:
     def key(self) -> str:
         return PRIMARY_KEYS[self.source]
 
-    def drain(self) -> Report:
+    def drain(self) -> DrainReport:
         return drain(self.source)
 
     def drain_repeatedly(self, times: int) -> None:

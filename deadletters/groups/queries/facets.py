@@ -17,7 +17,7 @@ from django.core.exceptions import ValidationError
 from deadletters.core.db import fetch_all
 from deadletters.core.digests import get_sort_key, get_sort_salt
 from deadletters.core.labels import display_name, get_reason_title
-from deadletters.core.reasons import SOURCE_REASON_SQL
+from deadletters.core.source_reasons import SOURCE_REASON_SQL
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter, reason_name
 from deadletters.groups.queries import counts
 from deadletters.letters.search import fold

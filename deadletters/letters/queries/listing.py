@@ -22,7 +22,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from deadletters.conf import conf
-from deadletters.core.reasons import SOURCE_REASONS, has_source_reason
+from deadletters.core.source_reasons import SOURCE_REASONS, has_source_reason
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
 from deadletters.letters import search

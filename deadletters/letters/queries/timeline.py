@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label, get_reason_title
-from deadletters.core.reasons import get_occurrence_reason, get_system
+from deadletters.core.source_reasons import get_occurrence_reason, get_system
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.models import (
     DeadLetter,

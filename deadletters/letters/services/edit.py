@@ -24,7 +24,7 @@ from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, DeadLetterPayload
-from deadletters.models.reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads import celery_tasks, editable_json
 from deadletters.payloads.editable_json import DiffLine, Secret
 from queues.conf import conf

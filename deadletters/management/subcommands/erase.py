@@ -9,7 +9,7 @@ from django.template.defaultfilters import pluralize
 from tqdm import tqdm
 
 from deadletters.core.exceptions import error_message
-from deadletters.erasure.reports import Report
+from deadletters.erasure.reports import ErasureReport
 from deadletters.erasure.services import CONFLICTS, erase_subject, preview_erasure
 from deadletters.letters.services.changes import clean_reason
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
@@ -57,7 +57,7 @@ def handle_erase(context: Context) -> int:
     return FAILURE if report.remaining_letters and not options.dry_run else SUCCESS
 
 
-def _describe(report: Report) -> Iterator[str]:
+def _describe(report: ErasureReport) -> Iterator[str]:
     verb = "Will erase" if report.state == "preview" else "Erased"
     yield f"{verb} {report.letters:,} dead letter{pluralize(report.letters)} and the copies of their contents."
     for label, count in report.labelled_copies:

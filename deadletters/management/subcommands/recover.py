@@ -37,7 +37,7 @@ from deadletters.management.subcommands.options import (
 from deadletters.management.subcommands.runs import write_run
 from deadletters.management.subcommands.wait import wait_for_letter, wait_for_run, wait_for_snapshot
 from deadletters.models import DeadLetter, RecoveryRun, RunState
-from deadletters.models.reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan

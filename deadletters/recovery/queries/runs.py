@@ -24,7 +24,7 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryRun,
 )
-from deadletters.models.reasons import ItemReason, format_reason
+from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.recovery.plan import Plan
 
 COUNT_CAP = 10_000

@@ -9,7 +9,7 @@ from django.core.exceptions import ValidationError
 from deadletters.connectors import celery
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryRun
-from deadletters.models.reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching
 from queues.masking.text import MASK

@@ -11,7 +11,7 @@ from django.db.models.functions import Now
 from queues import append_event, handles, polling, projects, publish, send, tasks
 from queues.conf import conf
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
-from queues.drainer import Report
+from queues.drainer import DrainReport
 from queues.drainer.threads import Threads
 from queues.models import Destination, InboxMessage, PendingWakeup, ServiceInstance, SourcePause
 from queues.perspectives import subscribe
@@ -105,7 +105,7 @@ def test_unanswered_wakeup_is_repeated_at_growing_intervals(sent):
 
 def test_backlog_of_wakeups_is_merged_into_a_later_one(sent, monkeypatch):
     drains = []
-    monkeypatch.setattr(tasks, "drain", lambda *sources, **_: drains.append(sources) or Report())
+    monkeypatch.setattr(tasks, "drain", lambda *sources, **_: drains.append(sources) or DrainReport())
     monkeypatch.setattr(tasks, "MERGE_SECONDS", 3600)
     monkeypatch.setattr(tasks, "_empty_drains", tasks.Counter())
 

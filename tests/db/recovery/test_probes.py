@@ -31,7 +31,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
-from deadletters.models.reasons import StopReason
+from deadletters.models.run_reasons import StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.policies.apply import process_updates
 from deadletters.recovery import probes, services, timeouts

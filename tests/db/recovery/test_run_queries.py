@@ -10,7 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from deadletters.filters import Cursor, ItemFilter, RunFilter
 from deadletters.letters.queries import detail
 from deadletters.models import FailureGroup, GroupFingerprint, ItemState, RecoveryItem, RunKind, RunState
-from deadletters.models.reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery.queries import runs
 from tests.support.factories import NOON, create_letter, create_run
 

@@ -23,7 +23,7 @@ from deadletters.common import typed_json
 from deadletters.connectors import TOKEN_HEADER, ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
-from deadletters.core.reasons import get_source_reason
+from deadletters.core.source_reasons import get_source_reason
 from deadletters.letters import services
 from deadletters.models import DeadLetter, MessageSuccess, Occurrence, RecoveryStatus
 from queues import circuits

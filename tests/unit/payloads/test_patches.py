@@ -5,7 +5,7 @@ import json
 import pytest
 from django.core.exceptions import ValidationError
 
-from deadletters.models.reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads.patches import MAX_PAYLOAD_BYTES, Patch, PatchMismatch
 
 SECRETS = json.dumps(

@@ -23,7 +23,7 @@ from deadletters.filters import (
 from deadletters.filters.audit import TARGETS
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
-from deadletters.models.reasons import ItemReason, StopReason, format_reason
+from deadletters.models.run_reasons import ItemReason, StopReason, format_reason
 from deadletters.policies.defaults import DEFAULT_POLICIES
 from deadletters.recovery.dispatcher import dispatch_run
 from queues import wakeups

@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters.core.reasons import SOURCE_REASONS
+from deadletters.core.source_reasons import SOURCE_REASONS
 from deadletters.groups.rollup import roll_up
 from deadletters.models import DeadLetter, FailureGroup
 from queues import send
