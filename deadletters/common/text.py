@@ -43,7 +43,7 @@ def truncation_marker(total: int, unit: str = "characters") -> str:
 def truncate(text: str, limit: int) -> str:
     """Keep the first `limit` characters and, if there were more, append a marker with the original length.
 
-    For text that may contain secrets, use `redaction.mask_and_truncate`.
+    For text that may contain secrets, use `queues.masking.text.mask_and_truncate`.
     """
     return text if len(text) <= limit else text[:limit] + truncation_marker(len(text))
 

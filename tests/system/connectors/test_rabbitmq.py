@@ -18,7 +18,7 @@ from deadletters.client.messages import ROUTING_HEADER, get_own_token
 from deadletters.connectors import TOKEN_HEADER, ConnectorError
 from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.rabbitmq import connector as rabbitmq
-from deadletters.connectors.rabbitmq import wire as rabbitmq_wire
+from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.registry import get_connector
 from deadletters.letters.services import edit
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
@@ -344,7 +344,7 @@ def test_properties_and_field_types_survive_redelivery(broker, lea):
     # The flags name every property. The correlation ID is not UTF-8.
     before = b"\xff\xfc\x0atext/plain\x07latin-1"
     after = b"\x01\x03\x02\xff\xfe\x01r\x0560000\x01m" + bytes(7) + b"\x09\x06Charge\x05guest\x04shop\x01c"
-    framing = {"frame_handler": rabbitmq_wire.create_frame_handler, "frame_writer": rabbitmq_wire.create_frame_writer}
+    framing = {"frame_handler": wire.create_frame_handler, "frame_writer": wire.create_frame_writer}
     with Connection(broker.url, transport_options=framing) as raw:
         channel = raw.channel()
         channel.basic_publish(Message(b"\xe9", encoded=before + encode_table(FIELDS) + after), routing_key=broker.work)
@@ -357,7 +357,7 @@ def test_properties_and_field_types_survive_redelivery(broker, lea):
     assert message.encoded.startswith(before)
     assert message.encoded.endswith(after)
     assert [name for name, field in FIELDS.items() if encode_table({name: field})[4:] not in message.encoded] == []
-    assert rabbitmq_wire.decode_properties(message.encoded)[0].keys() == {*FIELDS, TOKEN_HEADER}
+    assert wire.decode_properties(message.encoded)[0].keys() == {*FIELDS, TOKEN_HEADER}
 
 
 def test_malformed_messages_do_not_block_the_queue(broker):

@@ -5,14 +5,13 @@ from random import Random
 
 import pytest
 
-from deadletters.payloads import attributes as parsing
-from deadletters.payloads.attributes import MAX_JSON_LENGTH
+from deadletters.payloads.attributes import MAX_JSON_LENGTH, extract_attributes
 from deadletters.reports.common_attributes import Finding, compare
 from queues.masking.documents import mask_json
 
 
 def extract_attributes(payload, headers):
-    return parsing.extract_attributes(mask_json(payload), mask_json(f'{{"headers": {headers}}}'))
+    return extract_attributes(mask_json(payload), mask_json(f'{{"headers": {headers}}}'))
 
 
 def get_values(payload, headers="{}"):

@@ -14,7 +14,6 @@ import pytest
 
 from queues.conf import QueueSettings
 from queues.core.exceptions import InvalidSetting
-from queues.masking import text as redaction
 from queues.masking.text import (
     MASK,
     find_secret_keys,
@@ -293,7 +292,7 @@ def test_each_setting_changes_the_version_but_its_order_does_not(settings) -> No
 
 @pytest.mark.parametrize("part", ["ghp_<a36> ", "pwd=<a1> "])
 def test_text_beyond_the_limit_is_hidden(monkeypatch, part: str) -> None:
-    monkeypatch.setattr(redaction, "MAX_TEXT_LENGTH", 1_000)
+    monkeypatch.setattr("queues.masking.text.MAX_TEXT_LENGTH", 1_000)
     for padding in range(600, 1_100, 7):
         masked = mask_text("- " * (padding // 2) + fill(part)[0] * 70 + "- " * 500 + "end")
 
