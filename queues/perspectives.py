@@ -81,7 +81,7 @@ def apply(projection: Projection, message: Message) -> Skipped | None:
     """Apply a queued event and advance the perspective's cursor, in the caller's transaction.
 
     A recovered event that later events have overtaken is applied out of order if the projection is commutative,
-    or by replaying the stream if the projection has a `rewind` function. Otherwise it is skipped.
+    or by reapplying the stream if the projection has a `rewind` function. Otherwise it is skipped.
 
     Returns:
         None if the event was applied, or `Skipped` with the reason if the projection was not called.
@@ -126,11 +126,11 @@ def apply(projection: Projection, message: Message) -> Skipped | None:
         if event.event_id == message.id:
             call(projection.handler.function, message)
         elif event.event_id not in dead_event_ids:
-            replay_event(projection, event)
+            reapply_event(projection, event)
     return None
 
 
-def replay_event(projection: Projection, event: StoredEvent) -> None:
+def reapply_event(projection: Projection, event: StoredEvent) -> None:
     """Call a projection with an event from the event store. Does not advance the cursor.
 
     The event does not come from a queue, so its metadata describes a first attempt at queue position 0.

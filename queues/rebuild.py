@@ -1,6 +1,6 @@
 """Rebuild a perspective from the event store, or backfill a new one.
 
-Each stream is reset and replayed in one transaction, so readers see either its old state or its new state, and a
+Each stream is reset and reapplied in one transaction, so readers see either its old state or its new state, and a
 crash leaves no stream half rebuilt. The `PendingRebuild` table lists the remaining streams.
 
 A rebuild never applies events that are queued or dead-lettered. Drainers and recovery remain responsible for those.
@@ -19,7 +19,7 @@ from queues.core.exceptions import QueuesError
 from queues.core.registry import Projection
 from queues.core.sources import PERSPECTIVES, Queue
 from queues.models import PendingRebuild, PerspectiveEvent, StoredEvent, Stream
-from queues.perspectives import get_dead_event_ids, replay_event, subscribe
+from queues.perspectives import get_dead_event_ids, reapply_event, subscribe
 from queues.store import events
 
 LOCK_TIMEOUT_SECONDS = 30.0
@@ -129,7 +129,7 @@ def rebuild_stream(projection: Projection, stream_id: UUID) -> RebuiltStream:
         if event.event_id in dead_event_ids:
             continue
         try:
-            replay_event(projection, event)
+            reapply_event(projection, event)
         except Exception as error:
             error.add_note(f"While applying version {event.version} ({event.event_type}).")
             raise

@@ -15,7 +15,7 @@ from deadletters.api.responses import error_response
 from deadletters.models import IdempotencyKey
 
 HEADER = "Idempotency-Key"
-REPLAYED_HEADER = "Idempotent-Replayed"
+REPEAT_HEADER = "Idempotent-Replayed"
 KEY_PATTERN = r"^[!-~]{1,255}$"
 
 
@@ -42,7 +42,7 @@ def respond_once(request: Request, respond: Callable[[], HttpResponse]) -> HttpR
         message = _("This Idempotency-Key was used for a different request.")
         return error_response(HTTPStatus.UNPROCESSABLE_ENTITY, "idempotency_key_reused", message)
     if not is_new:
-        headers = {REPLAYED_HEADER: "true"}
+        headers = {REPEAT_HEADER: "true"}
         return HttpResponse(stored.content, status=stored.status, content_type="application/json", headers=headers)
 
     response = respond()

@@ -62,7 +62,7 @@ class Matching:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Replay:
+class BuildRetry:
     """The letters of a group that are eligible for one automatic retry on a newly deployed build.
 
     `source` is that of the build's `Generation`.
@@ -80,7 +80,7 @@ class Replay:
         return _("Retry of group %(group_id)s on build %(build)s") % {"group_id": self.group_id, "build": self.build}
 
 
-Scope = Letters | Matching | Replay
+Scope = Letters | Matching | BuildRetry
 
 
 def parse_scope(data: Mapping[str, Any]) -> Scope:
@@ -96,7 +96,7 @@ def parse_scope(data: Mapping[str, Any]) -> Scope:
             case {"filter": {**params}}:
                 return Matching(filters=LetterFilter.parse({str(name): str(value) for name, value in params.items()}))
             case {"replay": {"group": group_id, "build": build, **rest}}:
-                return Replay(group_id=UUID(str(group_id)), build=str(build), source=str(rest.get("source", "")))
+                return BuildRetry(group_id=UUID(str(group_id)), build=str(build), source=str(rest.get("source", "")))
     raise ValidationError(_("The stored selection is invalid."), code="invalid_scope")
 
 

@@ -53,7 +53,7 @@ def merge_groups(
         target_id: The group that remains.
         merged_ids: The groups to merge into it.
         user: Needs the triage permission. If the target stays fixed in a build, the letters that it receives can be
-            replayed, so that also needs the recover permission.
+            retried, so that also needs the recover permission.
         reason: A comment for the audit log.
         row_versions: The versions that the user saw, by group ID. Groups that are not listed are not checked.
 
@@ -102,7 +102,7 @@ def merge_groups(
         regrouping.inherit_triage(merged, target)
         merged.delete()
     if target.state == GroupState.FIXED:
-        _authorize_replay(user, target)
+        _authorize_build_retry(user, target)
     regrouping.save_regrouped(target, muted_for=muted_for)
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
     apply.enqueue_group_update(target_id)
@@ -128,7 +128,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
 
     Args:
         group_id: The ID that the group had before it was merged.
-        user: Needs the triage permission. A group that is restored as fixed in a build can be replayed, so that also
+        user: Needs the triage permission. A group that is restored as fixed in a build can be retried, so that also
             needs the recover permission.
         reason: A comment for the audit log.
         row_version: The version of the combined group that the user saw, or None to skip the check.
@@ -170,7 +170,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     elif group.state == GroupState.RESOLVED and group.last_seen_at > group.state_at:
         group.state, group.state_at = GroupState.REGRESSED, group.last_seen_at
     if group.state == GroupState.FIXED:
-        _authorize_replay(user, group)
+        _authorize_build_retry(user, group)
     group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
     group.muted_until_count, group.muted_at = None, combined.muted_at
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
@@ -209,8 +209,8 @@ def _authorize_decisions(user: Any, groups: Iterable[FailureGroup]) -> None:
             log.authorize(user, permissions.TRIAGE, sources=group.muted_sources)
 
 
-def _authorize_replay(user: Any, group: FailureGroup) -> None:
-    """Check that the user may recover a fixed group's letters, and limit its replay to their sources. Does not save."""
+def _authorize_build_retry(user: Any, group: FailureGroup) -> None:
+    """Check that the user may recover a fixed group's letters, and limit the fix to their sources. Does not save."""
     authorize_groups(user, permissions.RECOVER, [group.pk])
     group.fixed_sources = get_allowed_sources(user, permissions.RECOVER).narrow(group.fixed_sources)
 

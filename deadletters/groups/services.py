@@ -45,7 +45,7 @@ def change_group(
     Args:
         group_id: The group to change.
         user: Needs the triage permission for all sources of the group's letters, except to end a decision that covers
-            only their own. Marking the group as fixed in a build replays its letters, so that also needs the recover
+            only their own. Marking the group as fixed in a build retries its letters, so that also needs the recover
             permission.
         changes: New values for fields of `GroupTriageForm`.
         reason: A comment for the audit log.

@@ -110,7 +110,7 @@ class RunKind(models.TextChoices):
 
     MANUAL = "manual", gettext_lazy("Manual")
     SCHEDULE = "schedule", gettext_lazy("Scheduled")
-    REPLAY = "replay", gettext_lazy("Build retry")
+    BUILD_RETRY = "replay", gettext_lazy("Build retry")
 
 
 class RunState(models.TextChoices):
@@ -164,7 +164,7 @@ class RecoveryRun(models.Model):
     patched_by = models.TextField(db_default="")
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)
-    replay_source = models.TextField(db_default="")  # The `Generation.source` of a replay's build.
+    replay_source = models.TextField(db_default="")  # The `Generation.source` of a retry's build.
     actor = models.TextField()
     actor_id = models.TextField(db_default="")
     reason = models.TextField(db_default="")
@@ -229,11 +229,11 @@ class RecoveryRun(models.Model):
                 name="deadletters_recovery_runs_json_objects",
                 condition=_is_object("scope") & _is_object("plan"),
             ),
-            # A group is replayed once per build of a source, even if several workers report that build.
+            # A group is retried once per build of a source, even if several workers report that build.
             models.UniqueConstraint(
                 name="deadletters_recovery_runs_one_replay",
                 fields=["group_id", "generation", "replay_source"],
-                condition=Q(kind=RunKind.REPLAY),
+                condition=Q(kind=RunKind.BUILD_RETRY),
             ),
         ]
         indexes = [
@@ -257,8 +257,10 @@ class RecoveryRun(models.Model):
             models.Index(
                 name="deadletters_runs_waits", fields=["finished_at"], condition=Q(wait_ends_at__isnull=False)
             ),
-            # For listing the replays of a build.
-            models.Index(name="deadletters_runs_generation", fields=["generation"], condition=Q(kind=RunKind.REPLAY)),
+            # For listing the retries of a build.
+            models.Index(
+                name="deadletters_runs_generation", fields=["generation"], condition=Q(kind=RunKind.BUILD_RETRY)
+            ),
         ]
 
     def __str__(self) -> str:
@@ -389,11 +391,11 @@ class RecoveryItem(models.Model):
 class Generation(models.Model):
     """A deployed build of a service, with the message types and perspectives that it handles.
 
-    A new build replays open letters in case it fixes them. If there was nothing to replay, `replay_ended_at` is set
+    A new build retries open letters in case it fixes them. If there was nothing to retry, `replay_ended_at` is set
     without `replay_started_at`.
 
     `source` is "" for a build of this project's queue workers. Otherwise the workers or the failures of that source
-    have named the build, `service` has the same value, and only groups that are marked as fixed in it are replayed.
+    have named the build, `service` has the same value, and only groups that are marked as fixed in it are retried.
     """
 
     id = models.BigAutoField(primary_key=True)

@@ -1,11 +1,11 @@
-"""Register deployed builds and replay dead letters on new ones.
+"""Register deployed builds and retry dead letters on new ones.
 
-A new build may have fixed an error, so each eligible group gets one *replay* run on it, with a canary. A restart or
-a rollback is not a new build, and neither is a build without a name. The replay waits until all live workers of the
+A new build may have fixed an error, so each eligible group gets one *build retry* on it, with a canary. A restart or
+a rollback is not a new build, and neither is a build without a name. The retry waits until all live workers of the
 service report the build. Until then old workers can still dead-letter messages, and a deployment cannot be told from
-builds that are named after their pods. `sql/replays.sql` defines which letters are eligible.
+builds that are named after their pods. `sql/build_retries.sql` defines which letters are eligible.
 
-Other sources have builds of their own, which replay only the groups that are marked as fixed in them.
+Other sources have builds of their own, which retry only the groups that are marked as fixed in them.
 """
 
 import json
@@ -24,13 +24,13 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.exceptions import error_message
 from deadletters.core.schedule import is_recovery_enabled
-from deadletters.filters.selection import Replay
+from deadletters.filters.selection import BuildRetry
 from deadletters.groups import refingerprint
 from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
 from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.queries import replays
+from deadletters.recovery.queries import build_retries
 from queues import heartbeat
 from queues.conf import UNVERSIONED
 from queues.logs import get_logger
@@ -41,7 +41,7 @@ log = get_logger(__name__)
 
 GROUPS_PER_TRANSACTION = 200
 STAGGER_SECONDS = 5.0
-"""Interval between the starts of a build's replay runs."""
+"""Interval between the starts of a build's retries."""
 MAX_STAGGER_SECONDS = 3600.0
 MAX_NAME_LENGTH = 200
 
@@ -64,21 +64,21 @@ def check() -> int:
     _register_source_builds()
     refingerprint.update_groups()  # Creates the groups of new letters, and registers the builds that they name.
     _unmute_groups()
-    if not is_recovery_enabled():  # The replays stay pending.
+    if not is_recovery_enabled():  # The build retries stay pending.
         return 0
 
     builds_per_service = Counter(build.service for build in live.values())
     named = Generation.objects.filter(pk__in=live).exclude(build=UNVERSIONED)
     started = sum(
-        _replay_build(generation.pk)
+        _retry_on_build(generation.pk)
         for generation in named.filter(replay_ended_at=None).order_by("first_seen_at", "pk")
         if builds_per_service[generation.service] == 1
     )
-    # A group can be marked as fixed in a build that has already been replayed.
+    # A group can be marked as fixed in a build that has already been retried.
     for source, name in [*named.order_by("build").values_list("source", "build").distinct(), *_get_source_builds()]:
         with transaction.atomic():
-            started += _start_replays(
-                replays.fixed_groups_to_replay(name, source, GROUPS_PER_TRANSACTION), name, source
+            started += _start_build_retries(
+                build_retries.build_retry_fixed_groups(name, source, GROUPS_PER_TRANSACTION), name, source
             )
     if missing_handlers.start_recovery():
         started += 1
@@ -153,8 +153,8 @@ def _unmute_groups() -> None:
         )
 
 
-def _replay_build(generation_id: int) -> int:
-    """Start a build's replay runs, unless another process is doing so. Return the number started."""
+def _retry_on_build(generation_id: int) -> int:
+    """Start a build's retries, unless another process is doing so. Return the number started."""
     queryset = Generation.objects.filter(pk=generation_id, replay_ended_at=None)
     started = 0
     cursor: UUID | None = None
@@ -163,27 +163,27 @@ def _replay_build(generation_id: int) -> int:
             generation = queryset.select_for_update(skip_locked=True).first()
             if generation is None:
                 return started
-            group_ids, cursor = replays.groups_to_replay(generation.build, cursor, GROUPS_PER_TRANSACTION)
-            started += _start_replays(group_ids, generation.build)
+            group_ids, cursor = build_retries.build_retry_groups(generation.build, cursor, GROUPS_PER_TRANSACTION)
+            started += _start_build_retries(group_ids, generation.build)
             if group_ids:
                 queryset.filter(replay_started_at=None).update(replay_started_at=Now())
             if cursor is None:
                 queryset.update(replay_ended_at=Now())
-                log.info("build_replayed", service=generation.service, build=generation.build)
+                log.info("build_retries_started", service=generation.service, build=generation.build)
                 return started
 
 
-def _start_replays(group_ids: Sequence[UUID], build: str, source: str = "") -> int:
+def _start_build_retries(group_ids: Sequence[UUID], build: str, source: str = "") -> int:
     if not group_ids:
         return 0
-    existing = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation=build, replay_source=source).count()
+    existing = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=build, replay_source=source).count()
     now = database_now()
     started = 0
     for group_id in group_ids:
         delay = min((existing + started) * STAGGER_SECONDS, MAX_STAGGER_SECONDS)
         run_id = services.start_automatic(
-            kind=RunKind.REPLAY,
-            scope=Replay(group_id=group_id, build=build, source=source),
+            kind=RunKind.BUILD_RETRY,
+            scope=BuildRetry(group_id=group_id, build=build, source=source),
             plan=Plan(),
             by=Actor(name=f"build {build}"),
             group_id=group_id,

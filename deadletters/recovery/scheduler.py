@@ -241,7 +241,7 @@ def _lock_waiting_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun
     run_id = services.start_automatic(
         kind=RunKind.SCHEDULE, scope=scope, plan=Plan.for_waiting(), by=Actor(name="schedule"), group_id=group_id
     )
-    assert run_id is not None  # Only replays can be duplicates.
+    assert run_id is not None  # Only build retries can be duplicates.
     # The run takes no snapshot of its scope, because the policy may cover only some of those letters.
     runs.filter(pk=run_id).update(state=RunState.READY, sources=[source])
     return runs.get(pk=run_id)
@@ -258,7 +258,7 @@ def postpone_letters_in_runs(ids: Sequence[UUID], now: datetime) -> list[UUID]:
     """Postpone the letters that already wait in an active run, and return the others. The caller locks the letters."""
     # A manual run that is only prepared may never be started, so it does not count.
     is_active = Q(run__state__in=[RunState.RUNNING, RunState.PAUSED]) | Q(
-        run__state=RunState.READY, run__kind__in=[RunKind.SCHEDULE, RunKind.REPLAY]
+        run__state=RunState.READY, run__kind__in=[RunKind.SCHEDULE, RunKind.BUILD_RETRY]
     )
     items = RecoveryItem.objects.filter(is_active, dead_letter_id__in=ids, state=ItemState.WAITING)
     # A run skips a letter that has changed since it joined.
@@ -279,6 +279,6 @@ def start_run(ids: Sequence[UUID], starts_at: datetime, *, reason: str = "") -> 
         starts_at=starts_at,
         reason=reason,
     )
-    assert run_id is not None  # Only replays can be duplicates.
+    assert run_id is not None  # Only build retries can be duplicates.
     log.info("scheduled_run_started", run_id=str(run_id), letters=len(ids))
     return run_id

@@ -22,7 +22,7 @@ from deadletters.common.text import make_storable
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.rights import get_allowed_sources
-from deadletters.filters.selection import Letters, Matching, Replay, Scope
+from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -77,7 +77,7 @@ def start_automatic(
     starts_at: datetime | None = None,
     reason: str = "",
 ) -> UUID | None:
-    """Create a run that needs no confirmation. Return its id, or None if the group has a replay on this build."""
+    """Create a run that needs no confirmation. Return its id, or None if the group has a retry on this build."""
     try:
         with transaction.atomic():
             run = _create_run(
@@ -88,7 +88,7 @@ def start_automatic(
                 kind=kind,
                 group_id=group_id,
                 generation=generation,
-                replay_source=scope.source if isinstance(scope, Replay) else "",
+                replay_source=scope.source if isinstance(scope, BuildRetry) else "",
                 starts_at=starts_at or Now(),
             )
     except IntegrityError:

@@ -12,12 +12,12 @@ from django.utils import timezone, translation
 from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import error_message
 from deadletters.core.timeouts import is_timeout, statement_timeout
-from deadletters.filters.selection import Letters, Matching, Replay, Scope, parse_scope
+from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
-from deadletters.recovery.queries.replays import replayable_letters
+from deadletters.recovery.queries.build_retries import build_retry_letters
 
 MAX_ITEMS = 1_000_000
 TIMEOUT_SECONDS = 120
@@ -189,5 +189,5 @@ def get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:
             return [DeadLetter.objects.filter(pk__in=ids)]
         case Matching(filters=filters):
             return listing.select_for_action(filters, now=timezone.now())
-        case Replay(group_id=group_id, build=build, source=source):
-            return [replayable_letters(group_id, build, source)]
+        case BuildRetry(group_id=group_id, build=build, source=source):
+            return [build_retry_letters(group_id, build, source)]

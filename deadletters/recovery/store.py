@@ -78,7 +78,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
         return {}, 0
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
-    build = run.generation if run.kind == RunKind.REPLAY else None
+    build = run.generation if run.kind == RunKind.BUILD_RETRY else None
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
     with connection.cursor() as cursor:

@@ -31,7 +31,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
-from deadletters.recovery.queries import replays, runs
+from deadletters.recovery.queries import build_retries, runs
 from deadletters.reports import subjects
 from deadletters.reports.sources import get_sources
 from queues import heartbeat
@@ -108,9 +108,9 @@ class ChangesSinceVisit:
 
 @dataclass(frozen=True, kw_only=True)
 class Build:
-    """A recent build with the results of its replays. `is_live` means that a worker is running it."""
+    """A recent build with the results of its retries. `is_live` means that a worker is running it."""
 
-    replayed: replays.ReplaySummary
+    retries: build_retries.BuildRetrySummary
     is_live: bool
 
 
@@ -233,6 +233,6 @@ def get_latest_builds(source: str | None = None) -> Sequence[Build]:
     live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
     live |= {(name, name, build) for name, workers in summarize_workers().items() for build in workers.builds}
     return [
-        Build(replayed=row, is_live=(row.generation.source, row.generation.service, row.generation.build) in live)
-        for row in replays.summarize_recent_builds(LAST_BUILDS, source)
+        Build(retries=row, is_live=(row.generation.source, row.generation.service, row.generation.build) in live)
+        for row in build_retries.summarize_recent_builds(LAST_BUILDS, source)
     ]

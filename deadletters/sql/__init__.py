@@ -37,7 +37,7 @@ FILES = [
     "purge.sql",
     "archive.sql",
     "search.sql",
-    "replays.sql",
+    "build_retries.sql",
     "schedule.sql",
     "runs.sql",
     "timeouts.sql",

@@ -249,7 +249,7 @@ END $$;
 -- worker is lost, which says nothing about a canary.
 --
 -- p_messages: as for deadletters_emit_wh_outbox. Only those whose source is 'connector' are used.
--- p_generation: the build of a replay. If a worker of a remote source has that build, no other may claim the message.
+-- p_generation: the target of a build retry. If a worker of a remote source has that build, no other may claim the message.
 -- Returns the ids of the letters. The caller has locked them.
 CREATE FUNCTION deadletters_emit_redeliveries(p_messages jsonb, p_generation text, p_now timestamptz) RETURNS SETOF uuid
 LANGUAGE sql AS $$

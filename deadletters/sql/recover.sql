@@ -182,7 +182,7 @@ END $$;
 --     the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
 --     when a user started the item's run.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it or
---     it is a probe. A replay runs only on the build p_generation. For holds and mutes, see deadletters_get_rejection.
+--     it is a probe. A build retry runs only on the build p_generation. For holds and mutes, see deadletters_get_rejection.
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/run_reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(

@@ -66,7 +66,7 @@ def test_focus_stays_in_a_row_that_an_action_replaced(open_page):
     expect(page.locator("[data-row]:focus-within .state-held")).to_be_visible()
 
 
-def test_keys_pressed_while_scripts_load_are_replayed(open_page):
+def test_keys_pressed_while_scripts_load_are_handled(open_page):
     create_letter()
     newest = create_letter()
     page = open_page()

@@ -46,7 +46,7 @@ class RecoverySummary:
         labels: dict[str, str] = {
             RunKind.MANUAL: ngettext("manual run", "manual runs", self.count),
             RunKind.SCHEDULE: ngettext("scheduled run", "scheduled runs", self.count),
-            RunKind.REPLAY: ngettext("run for a new build", "runs for a new build", self.count),
+            RunKind.BUILD_RETRY: ngettext("run for a new build", "runs for a new build", self.count),
             SINGLE: ngettext("single recovery", "single recoveries", self.count),
         }
         return labels[self.kind]

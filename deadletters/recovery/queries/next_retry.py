@@ -72,7 +72,7 @@ class NextRetry:
 def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
     """Return what the scheduler will do with a letter, or None if it has already been sent.
 
-    Replays on a new build are not predicted.
+    Build retries are not predicted.
     """
     if letter.recovery_status == RecoveryStatus.PERMANENTLY_FAILED:
         return NextRetry(state=RetryState.GIVEN_UP)

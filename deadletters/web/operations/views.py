@@ -23,7 +23,7 @@ from deadletters.operations import pauses, services
 from deadletters.operations.queries import depth, streams, workers
 from deadletters.operations.queries import pauses as pause_queries
 from deadletters.operations.queries.usage import list_shown_queues
-from deadletters.recovery.queries import replays
+from deadletters.recovery.queries import build_retries
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
@@ -197,7 +197,7 @@ def worker_list(request: HttpRequest) -> HttpResponse:
     context = {
         "workers": all_workers,
         "unhandled": workers.get_unhandled_lanes(all_workers, now=database_now()),
-        "builds": None if wants_fragment(request) else replays.summarize_recent_builds(),
+        "builds": None if wants_fragment(request) else build_retries.summarize_recent_builds(),
     }
     return _render(request, "workers.html", context)
 

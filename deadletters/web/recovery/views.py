@@ -259,7 +259,7 @@ def _get_status(run: RecoveryRun) -> dict[str, Any]:
     plan, counts = runs.get_plan(run), runs.count_items(run.pk)
     progress = Progress.for_run(run, counts, canary=plan.canary if plan else 0)
     is_build_missing = (
-        run.kind == RunKind.REPLAY
+        run.kind == RunKind.BUILD_RETRY
         and progress.waiting + progress.in_flight > 0
         and all(build.name != run.generation for build in heartbeat.get_live_builds())
     )

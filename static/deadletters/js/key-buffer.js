@@ -1,4 +1,4 @@
-// Buffer shortcuts pressed while the page loads, and replay them once shortcuts.js is ready.
+// Buffer shortcuts pressed while the page loads, and handle them once shortcuts.js is ready.
 "use strict";
 (() => {
   const SHORTCUT_KEYS = "/jkxarnh?"; // keep in sync with shortcuts.js
@@ -22,16 +22,16 @@
     if (type === "pointerdown" || !hasInitialFocus(target)) buffer = [];
   }
 
-  function replayBuffer() {
+  function flushBuffer() {
     document.removeEventListener("keydown", bufferKey);
     document.removeEventListener("focusin", discardBuffer);
     document.removeEventListener("pointerdown", discardBuffer);
-    if (buffer.length) document.dispatchEvent(new CustomEvent("replay-keys", { detail: buffer }));
+    if (buffer.length) document.dispatchEvent(new CustomEvent("buffered-keys", { detail: buffer }));
   }
 
   document.addEventListener("keydown", bufferKey);
   document.addEventListener("focusin", discardBuffer);
   document.addEventListener("pointerdown", discardBuffer);
   // Modules have run by DOMContentLoaded. The timeout lets htmx, which uses the same event, initialize first.
-  document.addEventListener("DOMContentLoaded", () => setTimeout(replayBuffer));
+  document.addEventListener("DOMContentLoaded", () => setTimeout(flushBuffer));
 })();

@@ -110,8 +110,8 @@ function focusNext(from) {
   next?.focus();
 }
 
-// Replay a buffered key. Return false if the remaining keys should be dropped.
-function replayKey(key) {
+// Handle a buffered key. Return false if the remaining keys should be dropped.
+function handleBufferedKey(key) {
   const focused = document.activeElement;
   if (key === "Enter") {
     if (focused.matches("input, select")) focused.form?.requestSubmit();
@@ -144,10 +144,10 @@ function finishRequest(xhr) {
   if (pendingRequests.size) return;
   const keys = buffer.filter(({ pressedAt }) => Date.now() - pressedAt < BUFFER_TIMEOUT_MS).map(({ key }) => key);
   buffer = [];
-  keys.every(replayKey);
+  keys.every(handleBufferedKey);
 }
 
-document.addEventListener("replay-keys", (event) => event.detail.every(replayKey));
+document.addEventListener("buffered-keys", (event) => event.detail.every(handleBufferedKey));
 
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.isComposing || event.defaultPrevented) return;

@@ -8,7 +8,7 @@ from tests.bench.models import Effect
 from tests.bench.modes import register_in_all_modes
 
 FIX = settings.BENCH_DIR / "fixed"
-PAUSED_TYPE, REPLAYED_TYPE, HELD_TYPE = "recovery.paused", "recovery.replayed", "recovery.held"
+PAUSED_TYPE, RETRIED_TYPE, HELD_TYPE = "recovery.paused", "recovery.retried", "recovery.held"
 
 
 @handles(PAUSED_TYPE)
@@ -20,7 +20,7 @@ def handle(message):
     Effect.objects.create(number=message.payload["number"], stream=message.meta.stream_id)
 
 
-@handles(REPLAYED_TYPE)
+@handles(RETRIED_TYPE)
 @handles(HELD_TYPE)
 def handle_in_own_group(message):
     if message.payload["outcome"] == ItemState.FAILED_AGAIN:

@@ -1,4 +1,4 @@
-"""Three recoveries in a row: one that its canary stops, one that survives a crash, and a replay on a new build."""
+"""Three recoveries in a row: one that its canary stops, one that survives a crash, and a retry on a new build."""
 
 import json
 import time
@@ -26,7 +26,7 @@ from tests.bench.effects import check_effects
 from tests.bench.harness import execute
 from tests.bench.models import Effect
 from tests.bench.modes import get_mode, is_atomic
-from tests.bench.recovery.handlers import FIX, HELD_TYPE, PAUSED_TYPE, REPLAYED_TYPE
+from tests.bench.recovery.handlers import FIX, HELD_TYPE, PAUSED_TYPE, RETRIED_TYPE
 from tests.bench.workers import CELERY, Workers, celery_worker
 
 COMMANDS = (celery_worker(processes=1), celery_worker(processes=1), (*CELERY, "beat"))
@@ -51,7 +51,7 @@ def run(count: int) -> list[str]:
     create_letters(messages)
     with Workers(*COMMANDS) as workers:
         errors = [*recover_with_broken_handler(workers, user, count), *recover_with_crash(workers, user, messages)]
-    errors += replay_on_new_build(user, count // 100)
+    errors += retry_on_new_build(user, count // 100)
     if not get_stats().adds_up:
         errors.append("The counters do not match the rows in the queues.")
     return errors
@@ -137,20 +137,20 @@ def recover_with_crash(workers: Workers, user: User, messages: Sequence[NewMessa
     yield from check_effects(list(Effect.objects.order_by("pk").values_list("number", "stream")), max_effects)
 
 
-def replay_on_new_build(user: User, count: int) -> Iterator[str]:
-    """A new build must replay one group of letters, and leave alone another that an operator has put on hold."""
+def retry_on_new_build(user: User, count: int) -> Iterator[str]:
+    """A new build must retry one group of letters, and leave alone another that an operator has put on hold."""
     payloads = [{"number": number, "outcome": ItemState.RECOVERED.value} for number in range(count)]
-    for message_type in (HELD_TYPE, REPLAYED_TYPE):
+    for message_type in (HELD_TYPE, RETRIED_TYPE):
         create_letters([NewMessage(type=message_type, payload=payload) for payload in payloads])
     update_groups()
     group = FailureGroup.objects.get(sample_line__contains=HELD_TYPE)
     change_group(user=user, group_id=group.pk, changes={"operator_disposition": Disposition.HOLD_INDEFINITELY})
 
-    recovered = DeadLetter.objects.filter(message_type=REPLAYED_TYPE, recovery_status=RecoveryStatus.RECOVERED)
+    recovered = DeadLetter.objects.filter(message_type=RETRIED_TYPE, recovery_status=RecoveryStatus.RECOVERED)
     with Workers(*COMMANDS, RECOVERY_BUILD="build-2") as workers:
         workers.wait_until(lambda: recovered.count() == count, timeout=600, interval=1)
     held = DeadLetter.objects.filter(message_type=HELD_TYPE, recovery_status=RecoveryStatus.HELD).count()
-    print(f"New build: {count:,} letters replayed, {held:,} still held")
+    print(f"New build: {count:,} letters retried, {held:,} still held")
     if held != count:
         yield f"{held:,} letters are still held, expected {count:,}"
 

@@ -192,9 +192,9 @@ def test_erased_subject_is_in_no_table(lead, settings, subject_id):
 
     run_count = RecoveryRun.objects.count()
     body = {"filter": {"subject": f"customer:{subject_id}"}, "reason": f"For customer {subject_id}"}
-    replay = api.post("runs/", body, **{"Idempotency-Key": "runs/"})
-    assert (replay.status_code, RecoveryRun.objects.count()) == (201, run_count)
-    assert api.get(f"runs/{replay.json()['run_id']}/").status_code == 200
+    repeat = api.post("runs/", body, **{"Idempotency-Key": "runs/"})
+    assert (repeat.status_code, RecoveryRun.objects.count()) == (201, run_count)
+    assert api.get(f"runs/{repeat.json()['run_id']}/").status_code == 200
 
 
 @pytest.mark.usefixtures("handlers")

@@ -1,4 +1,4 @@
-"""Registering builds and starting their replay runs."""
+"""Registering builds and starting their build retries."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from deadletters.models import Disposition, FailureGroup, Generation, GroupFingerprint, RecoveryRun, RecoveryStatus
 from deadletters.recovery import builds, services
-from deadletters.recovery.queries import replays
+from deadletters.recovery.queries import build_retries
 from queues import handles, heartbeat
 from queues.conf import UNVERSIONED, conf
 from queues.core.registry import registry
@@ -47,8 +47,8 @@ def create_group_letter(number=1, **fields):
     )
 
 
-def started_replays():
-    """Return the (group id, build) of each replay run."""
+def started_build_retries():
+    """Return the (group id, build) of each build retry."""
     return sorted(RecoveryRun.objects.filter(kind="replay").values_list("group_id", "generation"))
 
 
@@ -100,7 +100,7 @@ def test_new_build_starts_one_run_per_eligible_group():
 
     assert deploy()[0] == 2
 
-    assert started_replays() == sorted((group.pk, "b-2") for group in groups[:2])
+    assert started_build_retries() == sorted((group.pk, "b-2") for group in groups[:2])
     run = RecoveryRun.objects.get(group_id=groups[0].pk)
     assert (run.scope, run.actor) == ({"replay": {"group": str(groups[0].pk), "build": "b-2"}}, "build b-2")
     assert run.plan["canary"] > 0
@@ -108,7 +108,7 @@ def test_new_build_starts_one_run_per_eligible_group():
     assert generation.replay_started_at <= generation.replay_ended_at
 
 
-def test_restart_replays_nothing():
+def test_restart_retries_nothing():
     create_group()
     create_group_letter()
     _, worker = deploy()
@@ -118,7 +118,7 @@ def test_restart_replays_nothing():
     report_build("b-2")
 
     assert builds.check() == 0
-    assert started_replays() == []
+    assert started_build_retries() == []
 
 
 def test_first_build_is_only_registered():
@@ -131,16 +131,16 @@ def test_first_build_is_only_registered():
     assert (generation.replay_started_at, generation.replay_ended_at is None) == (None, False)
 
 
-def test_first_build_replays_letters_of_an_unregistered_build():
+def test_first_build_retries_letters_of_an_unregistered_build():
     group = create_group()
     create_group_letter()
     report_build("b-9")
 
     assert builds.check() == 1
-    assert started_replays() == [(group.pk, "b-9")]
+    assert started_build_retries() == [(group.pk, "b-9")]
 
 
-def test_rollback_replays_nothing():
+def test_rollback_retries_nothing():
     group = create_group()
     _, new = deploy()
     expire_workers(new)
@@ -148,11 +148,11 @@ def test_rollback_replays_nothing():
     report_build("b-1")
 
     assert builds.check() == 0
-    assert started_replays() == []
-    assert replays.replayable_letters(group.pk, "b-1").exists(), "the letter itself is eligible"
+    assert started_build_retries() == []
+    assert build_retries.build_retry_letters(group.pk, "b-1").exists(), "the letter itself is eligible"
 
 
-def test_rolling_deployment_replays_once_after_old_workers_stop():
+def test_rolling_deployment_retries_once_after_old_workers_stop():
     group = create_group()
     old = report_build("b-1")
     builds.check()
@@ -164,10 +164,10 @@ def test_rolling_deployment_replays_once_after_old_workers_stop():
     expire_workers(old)
 
     assert [builds.check() for _ in range(2)] == [1, 0]
-    assert started_replays() == [(group.pk, "b-2")]
+    assert started_build_retries() == [(group.pk, "b-2")]
 
 
-def test_builds_named_after_their_pods_replay_at_most_once():
+def test_builds_named_after_their_pods_retry_at_most_once():
     create_group()
     create_group_letter()
     pods = []
@@ -176,11 +176,11 @@ def test_builds_named_after_their_pods_replay_at_most_once():
         expire_workers(*pods[:-3])
         builds.check()
 
-    assert [build for _, build in started_replays()] == ["pod-0"]
+    assert [build for _, build in started_build_retries()] == ["pod-0"]
 
 
 @pytest.mark.parametrize("fields", [{}, {"state": "fixed", "fixed_in_generation": UNVERSIONED}])
-def test_unnamed_build_replays_nothing(fields):
+def test_unnamed_build_retries_nothing(fields):
     create_group(**fields)
     create_group_letter()
 
@@ -191,28 +191,28 @@ def test_fixed_group_waits_for_its_build():
     group = create_group(state="fixed", fixed_in_generation="b-3")
     create_group_letter(cause="terminal")
     _, new = deploy("b-2")
-    assert started_replays() == []
+    assert started_build_retries() == []
 
     expire_workers(new)
     report_build("b-3")
 
     assert builds.check() == 1
-    assert started_replays() == [(group.pk, "b-3")]
+    assert started_build_retries() == [(group.pk, "b-3")]
 
 
-def test_group_fixed_in_running_build_is_replayed():
+def test_group_fixed_in_running_build_is_retried():
     group = create_group()
     create_group_letter(cause="terminal")
     deploy()
-    assert started_replays() == []
+    assert started_build_retries() == []
 
     FailureGroup.objects.update(state="fixed", fixed_in_generation="b-2")
 
     assert [builds.check() for _ in range(2)] == [1, 0]
-    assert started_replays() == [(group.pk, "b-2")]
+    assert started_build_retries() == [(group.pk, "b-2")]
 
 
-def test_replay_starts_are_staggered_up_to_a_limit(monkeypatch):
+def test_build_retry_starts_are_staggered_up_to_a_limit(monkeypatch):
     monkeypatch.setattr(builds, "MAX_STAGGER_SECONDS", 3 * builds.STAGGER_SECONDS)
     monkeypatch.setattr(builds, "GROUPS_PER_TRANSACTION", 2)
     for number in range(6):
@@ -251,11 +251,11 @@ def test_interrupted_check_is_resumed(calls_before_crash, monkeypatch):
     monkeypatch.setattr(services, "start_automatic", original)
 
     assert builds.check() == 5 - calls_before_crash // 2 * 2, "only the interrupted page is rolled back"
-    assert started_replays() == sorted((group.pk, "b-2") for group in groups)
+    assert started_build_retries() == sorted((group.pk, "b-2") for group in groups)
 
 
 @pytest.mark.django_db(transaction=True)
-def test_concurrent_checks_start_one_replay_per_group():
+def test_concurrent_checks_start_one_build_retry_per_group():
     groups = [create_group(number) for number in range(3)]
     for number in range(3):
         create_group_letter(number)
@@ -266,7 +266,7 @@ def test_concurrent_checks_start_one_replay_per_group():
     counts = run_concurrently(*[builds.check] * 4)
 
     assert sum(counts) == 3
-    assert started_replays() == sorted((group.pk, "b-2") for group in groups)
+    assert started_build_retries() == sorted((group.pk, "b-2") for group in groups)
 
 
 @pytest.mark.django_db(transaction=True)
@@ -282,9 +282,9 @@ def test_groups_are_scanned_one_page_per_transaction(monkeypatch):
     for number in (1, 5_000, 10_000):
         create_letter(error_fingerprint=f"{number:016}", error_fingerprint_version=2, generation="b-1")
     scanned = []
-    original = replays.groups_to_replay
+    original = build_retries.build_retry_groups
     monkeypatch.setattr(
-        replays, "groups_to_replay", lambda *args: scanned.append(connection.in_atomic_block) or original(*args)
+        build_retries, "build_retry_groups", lambda *args: scanned.append(connection.in_atomic_block) or original(*args)
     )
 
     assert deploy()[0] == 3
@@ -293,7 +293,7 @@ def test_groups_are_scanned_one_page_per_transaction(monkeypatch):
     assert all(scanned)
 
 
-def test_build_summary_counts_replay_items():
+def test_build_summary_counts_build_retry_items():
     letters = [create_group_letter() for _ in range(3)]
     builds.register(service="shop", build="b-1", types=[TYPE])
     builds.register(service="shop", build="b-2", types=[TYPE])
@@ -301,7 +301,7 @@ def test_build_summary_counts_replay_items():
     create_run(letters[2:], kind="replay", generation="b-2", group_id=uuid4(), states=["recovered"])
     create_run(letters[2:], kind="manual", generation="b-2", states=["skipped"])
 
-    new, old = replays.summarize_recent_builds()
+    new, old = build_retries.summarize_recent_builds()
 
     assert (new.generation.build, new.groups, new.letters) == ("b-2", 2, 3)
     assert (new.totals["recovered"], new.totals["failed_again"], new.totals["skipped"]) == (2, 1, 0)

@@ -62,7 +62,7 @@ def test_pagination_handles_equal_timestamps():
     ids=["state", "kind", "actor", "group"],
 )
 def test_run_filters(filters):
-    values = {"state": RunState.PAUSED, "kind": RunKind.REPLAY, "actor": "vera", "group": filters.group_id}
+    values = {"state": RunState.PAUSED, "kind": RunKind.BUILD_RETRY, "actor": "vera", "group": filters.group_id}
     fields = {("group_id" if name == "group" else name): values[name] for name, _ in filters.terms.items()}
     matching = create_run(**fields)
     create_run(group_id=uuid4())

@@ -43,9 +43,9 @@ def group(shop, monkeypatch):
 def start(kind, user, **options):
     """Start a run of all letters that sends one at a time."""
     plan = Plan(canary=0, in_flight=1, include_held=kind == "including held", **options)
-    if kind in (RunKind.SCHEDULE, RunKind.REPLAY):
+    if kind in (RunKind.SCHEDULE, RunKind.BUILD_RETRY):
         scope = Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True)))
-        build = "b2" if kind == RunKind.REPLAY else None
+        build = "b2" if kind == RunKind.BUILD_RETRY else None
         return services.start_automatic(kind=kind, scope=scope, plan=plan, by=Actor(name=kind), generation=build)
     run_id = services.prepare(user=user, scope=ALL_LETTERS)
     if kind == "patched":

@@ -74,7 +74,7 @@ def test_timeout_lifts_the_build_restriction(work, sql):
     work_id = work.put(1)
     letter_id = move_with_sql(work_id, source=work.source)
     run_id = services.start_automatic(
-        kind=RunKind.REPLAY,
+        kind=RunKind.BUILD_RETRY,
         scope=Letters(ids=[letter_id]),
         plan=SINGLE_BATCH,
         by=Actor(name="build b-9"),

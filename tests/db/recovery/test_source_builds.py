@@ -24,7 +24,7 @@ from deadletters.models import (
 )
 from deadletters.recovery import builds, services
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.queries import replays
+from deadletters.recovery.queries import build_retries
 from deadletters.reports.overview import get_latest_builds
 from tests.support.claims import report_worker
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
@@ -58,7 +58,7 @@ def deploy_project(build):
     report_worker("billing", generation=build, types=[], perspectives={})
 
 
-def replay():
+def start_retries():
     """Check the builds, and return the sources of the letters that have been sent."""
     builds.check()
     RecoveryRun.objects.update(starts_at=Now())
@@ -67,63 +67,63 @@ def replay():
 
 
 @pytest.mark.parametrize("old_build", ["1.1", ""])
-def test_replay_waits_for_all_workers_of_the_letters_source(old_build):
+def test_build_retry_waits_for_all_workers_of_the_letters_source(old_build):
     fail("billing", old_build)
     triage(FIXED)
     deploy_project("1.2")
     create_worker("shop", build="1.2")
-    assert replay() == []
+    assert start_retries() == []
 
     old = create_worker("billing", build=old_build)
     create_worker("billing", build="1.2")
-    assert replay() == []
+    assert start_retries() == []
 
     SourceWorker.objects.filter(pk=old.pk).update(is_stopped=True)
-    assert replay() == ["billing"]
+    assert start_retries() == ["billing"]
     assert builds.check() == 0
 
 
-def test_replay_waits_while_workers_reconnect_after_an_outage():
+def test_build_retry_waits_while_workers_reconnect_after_an_outage():
     fail("billing", "1.1")
     triage(FIXED)
     create_worker("billing", build="1.2", first_seen_at=Now() - timedelta(hours=1))
-    assert replay() == []
+    assert start_retries() == []
 
     SourceWorker.objects.update(connected_since=F("connected_since") - timedelta(minutes=2))
-    assert replay() == ["billing"]
+    assert start_retries() == ["billing"]
 
 
-def test_replay_waits_for_workers_whose_token_has_ended():
+def test_build_retry_waits_for_workers_whose_token_has_ended():
     fail("billing", "1.1")
     triage(FIXED)
     token = issue_token(RemoteSource.objects.get(name="billing"))
     SourceToken.objects.update(expires_at=Now())
     authenticate(token)
     create_worker("billing", build="1.2")
-    assert replay() == []
+    assert start_retries() == []
 
     SourceToken.objects.update(last_used_at=Now() - timedelta(minutes=3))
-    assert replay() == ["billing"]
+    assert start_retries() == ["billing"]
 
 
-def test_each_source_of_a_group_is_replayed_on_its_own_build():
+def test_each_source_of_a_group_is_retried_on_its_own_build():
     fail("billing", "1.1"), fail("shop", "1.1")
     triage(FIXED)
 
     create_worker("shop", build="1.2")
-    assert replay() == ["shop"]
+    assert start_retries() == ["shop"]
     create_worker("billing", build="1.2")
-    assert replay() == ["billing", "shop"]
+    assert start_retries() == ["billing", "shop"]
 
 
-def test_build_that_a_report_names_replays_its_connectors_letters():
+def test_build_that_a_report_names_retries_its_connectors_letters():
     fail("partner", "1.1")
     triage(FIXED)
     deploy_project("1.2")
-    assert replay() == []
+    assert start_retries() == []
 
     fail("partner", "1.2", failure=OTHER_ERROR)
-    assert replay() == ["partner"]
+    assert start_retries() == ["partner"]
 
 
 @pytest.mark.parametrize("build", ["", "1.1"])
@@ -132,10 +132,10 @@ def test_connector_without_builds_of_its_own_follows_the_project(build):
     fail("partner", build)
     triage(FIXED)
     create_worker("shop", build="1.2")
-    assert replay() == []
+    assert start_retries() == []
 
     deploy_project("1.2")
-    assert replay() == ["partner"]
+    assert start_retries() == ["partner"]
 
 
 def test_mute_ends_with_the_build_of_the_letters_source(sql):
@@ -189,7 +189,7 @@ def test_old_build_of_another_source_ends_neither_fix_nor_mute(changes):
 
     assert FailureGroup.objects.filter(**changes).exists()
     create_worker("billing", build="1.2")
-    assert replay() == (["billing"] if changes == FIXED else [])
+    assert start_retries() == (["billing"] if changes == FIXED else [])
     assert FailureGroup.objects.get().muted_until_generation is None
 
 
@@ -234,7 +234,7 @@ def test_charts_mark_the_deploys_of_the_sources_that_they_show():
 
 
 @pytest.mark.parametrize("follows_project_first", [True, False])
-def test_stopped_replay_stays_stopped_when_its_source_gains_or_loses_workers(admin_user, follows_project_first):
+def test_stopped_build_retry_stays_stopped_when_its_source_gains_or_loses_workers(admin_user, follows_project_first):
     fail("partner", "")
     triage(FIXED)
     deploy_project("1.2")
@@ -246,10 +246,10 @@ def test_stopped_replay_stays_stopped_when_its_source_gains_or_loses_workers(adm
     if follows_project_first:
         create_worker("partner", build="1.2")
         builds.check()
-        assert not replays.fixed_groups_to_replay("1.2", "partner", 10)
+        assert not build_retries.build_retry_fixed_groups("1.2", "partner", 10)
     else:
         SourceWorker.objects.all().delete()
-    assert replay() == []
+    assert start_retries() == []
 
 
 @pytest.mark.parametrize(("source", "deployed"), [("partner", ["1.1"]), ("billing", [])])

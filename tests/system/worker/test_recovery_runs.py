@@ -1,4 +1,4 @@
-"""Recovery runs and build replays with real processes, which are killed along the way."""
+"""Recovery runs and build retries with real processes, which are killed along the way."""
 
 import signal
 
@@ -27,7 +27,7 @@ COUNT = 6
 
 def prepare_run(shop, message_type):
     """Dead-letter COUNT messages, half of them in a stream, and prepare a run. Return its ID and its user."""
-    shop.settings = {"GENERATION": OLD_BUILD}  # Any other build would replay the letters by itself.
+    shop.settings = {"GENERATION": OLD_BUILD}  # Any other build would retry the letters by itself.
     messages = [NewMessage(type=message_type, payload=n, stream="s" if n % 2 else None) for n in range(COUNT)]
     for receipt in send_many(messages):
         move_with_sql(receipt.message_id)
@@ -92,10 +92,10 @@ def test_snapshot_is_taken_once_despite_a_kill(shop, monkeypatch):
     assert RecoveryItem.objects.count() == COUNT
 
 
-def test_replayed_message_is_only_handled_by_the_new_build(shop):
+def test_retried_message_is_only_handled_by_the_new_build(shop):
     drain_on_build(shop, OLD_BUILD)
     builds.check()
-    move_with_sql(send("test.Good", "replayed").message_id)
+    move_with_sql(send("test.Good", "retried").message_id)
     drain_on_build(shop, NEW_BUILD)
     assert builds.check() == 1
     dispatch_runs(seconds=30)
@@ -106,11 +106,11 @@ def test_replayed_message_is_only_handled_by_the_new_build(shop):
     drain_on_build(shop, NEW_BUILD)
     letter = DeadLetter.objects.get()
     assert (letter.recovery_status, letter.retried_on_generations) == (RecoveryStatus.RECOVERED, [NEW_BUILD])
-    assert shop.effects() == ["replayed"]
+    assert shop.effects() == ["retried"]
 
 
 @pytest.mark.parametrize("point", ["after_register", "after_run_created:2"])
-def test_each_group_is_replayed_once_despite_a_kill(shop, point):
+def test_each_group_is_retried_once_despite_a_kill(shop, point):
     drain_on_build(shop, OLD_BUILD)
     builds.check()
     for number in range(3):
@@ -122,4 +122,4 @@ def test_each_group_is_replayed_once_despite_a_kill(shop, point):
     statuses = [run_scheduled(shop, point) for _ in range(2)]
 
     assert statuses == [KILLED, 0]
-    assert RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation=NEW_BUILD).count() == 3
+    assert RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=NEW_BUILD).count() == 3

@@ -6,7 +6,7 @@ import pytest
 from django.core.exceptions import ValidationError
 
 from deadletters.filters import LetterFilter
-from deadletters.filters.selection import MAX_SELECTED, Letters, Matching, Replay, parse_scope
+from deadletters.filters.selection import MAX_SELECTED, BuildRetry, Letters, Matching, parse_scope
 
 ONE, TWO = UUID(int=1), UUID(int=2)
 
@@ -17,7 +17,7 @@ ONE, TWO = UUID(int=1), UUID(int=2)
         Letters(ids=[ONE, TWO]),
         Matching(filters=LetterFilter(type="shop.PlaceOrder", status="open", q="a “b”")),
         Matching(filters=LetterFilter()),
-        Replay(group_id=ONE, build="4.2"),
+        BuildRetry(group_id=ONE, build="4.2"),
     ],
     ids=["letters", "filter", "everything", "replay"],
 )

@@ -137,7 +137,7 @@ def test_recovery_waits_for_the_workers_of_its_broker(worker, colleague):
     assert len(colleague.claim(brokers=["redis://b"])) == 1
 
 
-def test_replay_is_claimed_only_by_its_build(worker, colleague):
+def test_build_retry_is_claimed_only_by_its_build(worker, colleague):
     colleague.beat(build="v2")
     request = f'[{{"dead_letter_id": "{worker.fail().pk}"}}]'
     RecoveryPolicy.objects.update(is_automatic=True)

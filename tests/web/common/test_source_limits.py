@@ -40,7 +40,7 @@ from deadletters.operations import services as message_services
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.queries import replays
+from deadletters.recovery.queries import build_retries
 from deadletters.reports.overview import get_top_groups
 from queues.models import SourcePause
 from tests.support import shell
@@ -497,7 +497,7 @@ def test_new_mute_does_not_spread_the_conditions_of_a_narrower_one(member, admin
 
 
 @pytest.mark.parametrize("by_merge", [False, True])
-def test_fix_replays_only_sources_that_its_user_may_recover(stranger, admin_user, by_merge):
+def test_fix_retries_only_sources_that_its_user_may_recover(stranger, admin_user, by_merge):
     user = join(join(stranger, [INBOX], RECOVER), None, TRIAGE)
     own = create_in_group(INBOX, cause="terminal")
     group = get_group(own)
@@ -510,9 +510,9 @@ def test_fix_replays_only_sources_that_its_user_may_recover(stranger, admin_user
 
     assert (get_restriction(own), get_restriction(other)) == ("awaits_build", None)
     Generation.objects.create(service="shop", build="build-2", types=[own.message_type])
-    assert list(replays.replayable_letters(group.pk, "build-2")) == [own]
+    assert list(build_retries.build_retry_letters(group.pk, "build-2")) == [own]
     FailureGroup.objects.update(fixed_sources=None)
-    assert set(replays.replayable_letters(group.pk, "build-2")) == {own, other}
+    assert set(build_retries.build_retry_letters(group.pk, "build-2")) == {own, other}
 
 
 def test_fix_leaves_the_letters_of_other_sources_to_their_policy(member):
@@ -522,8 +522,8 @@ def test_fix_leaves_the_letters_of_other_sources_to_their_policy(member):
     for build in ("build-2", "build-3"):
         Generation.objects.create(service="shop", build=build, types=[automatic.message_type])
 
-    assert automatic not in replays.replayable_letters(group.pk, "build-2")
-    assert list(replays.replayable_letters(group.pk, "build-3")) == [automatic]
+    assert automatic not in build_retries.build_retry_letters(group.pk, "build-2")
+    assert list(build_retries.build_retry_letters(group.pk, "build-3")) == [automatic]
 
 
 @pytest.mark.parametrize("destination", ["connector:billing", "connector:remote:billing"])

@@ -26,7 +26,7 @@ from deadletters.policies.decisions import apply_policies
 from deadletters.recovery import services as run_services
 from deadletters.recovery import snapshot, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.queries import replays
+from deadletters.recovery.queries import build_retries
 from deadletters.recovery.queries.next_retry import RetryState, get_next_retry
 from deadletters.web.recovery import views as run_views
 from queues import Terminal, circuits
@@ -128,13 +128,13 @@ def test_only_a_letter_without_warnings_is_recovered_automatically(memory, opera
     letter.refresh_from_db()
 
     assert (get_next_retry(letter, now=timezone.now()).state != RetryState.HAS_WARNINGS) == is_automatic
-    assert bool(replays.groups_to_replay("b-2", None, 10)[0]) == is_automatic
+    assert bool(build_retries.build_retry_groups("b-2", None, 10)[0]) == is_automatic
     DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))
     scan()
     assert is_sent() == is_automatic
 
 
-@pytest.mark.parametrize("kind", [RunKind.SCHEDULE, RunKind.REPLAY])
+@pytest.mark.parametrize("kind", [RunKind.SCHEDULE, RunKind.BUILD_RETRY])
 def test_automatic_run_skips_a_letter_with_warnings(letter, kind):
     scope = Letters(ids=[letter.pk])
     run_id = run_services.start_automatic(kind=kind, scope=scope, plan=SINGLE_BATCH, by=Actor(name="schedule"))

@@ -285,16 +285,18 @@ def test_celery_worker_is_listed_and_counted_once_with_the_activity_of_its_pool(
     assert b"\ndeadletters_workers 1.0" in page.get("/metrics").content
 
 
-def test_build_links_to_its_replays(page):
+def test_build_links_to_its_build_retries(page):
     for build in ("build-1", "build-2 & more"):
         Generation.objects.create(service="shop", build=build)
     letters = [create_letter()]
-    replay = create_run(letters, kind="replay", generation="build-2 & more", group_id=uuid4(), states=["recovered"])
+    build_retry = create_run(
+        letters, kind="replay", generation="build-2 & more", group_id=uuid4(), states=["recovered"]
+    )
     create_run(letters, kind="manual", generation="build-1")
 
     (link,) = get_links(page.get("/queues/workers/"), "#builds a")
 
-    assert get_links(page.get(link), "a.cell-title") == [replay.get_absolute_url()]
+    assert get_links(page.get(link), "a.cell-title") == [build_retry.get_absolute_url()]
 
 
 def test_builds_are_bounded_and_not_polled(page, django_assert_max_num_queries):

@@ -31,7 +31,7 @@ def test_row_shows_user_reason_and_every_outcome(page):
 
 def test_filter_form_selects_runs(page):
     create_run(state=RunState.FINISHED)
-    wanted = create_run(kind=RunKind.REPLAY, state=RunState.PAUSED)
+    wanted = create_run(kind=RunKind.BUILD_RETRY, state=RunState.PAUSED)
     form = get_form_data(page.get("/runs/"), "main [role=search]")
 
     response = page.get("/runs/", form | {"state": "paused", "kind": "replay"})
@@ -79,7 +79,7 @@ def test_title_names_the_group_even_after_a_merge(page):
     merged_id, unknown_id = GroupAlias.objects.create(alias=uuid4(), group=group, merged_by="vera").alias, uuid4()
 
     for group_id, name in ((group.pk, "CardDeclined"), (merged_id, "CardDeclined"), (unknown_id, str(unknown_id))):
-        run = create_run(group_id=group_id, scope_label=f"Replay of group {group_id}")
+        run = create_run(group_id=group_id, scope_label=f"Retry of group {group_id}")
 
         assert name in get_text(page.get("/runs/"), f"a[href='{run.get_absolute_url()}']")
         assert name in get_text(page.get(run.get_absolute_url()), "h1")

@@ -106,9 +106,9 @@ def test_poll_answers_only_after_a_change_and_ends_with_the_last_outcome(page):
     assert select(poll(page, response), "#run:not([hx-trigger], main *) .outcome-recovered")
 
 
-def test_replay_warns_while_no_worker_runs_its_build(page):
+def test_build_retry_warns_while_no_worker_runs_its_build(page):
     run = create_started(
-        ItemState.RECOVERED, ItemState.WAITING, kind=RunKind.REPLAY, generation="winter", has_passed_canary=True
+        ItemState.RECOVERED, ItemState.WAITING, kind=RunKind.BUILD_RETRY, generation="winter", has_passed_canary=True
     )
     report_worker("shop", generation="autumn", types=[], perspectives={})
     waiting = page.get(run.get_absolute_url())

@@ -141,7 +141,7 @@ def test_only_active_runs_are_listed(page):
     assert get_links(get_section(page, "runs"), "li a") == [get_url("run_detail", run) for run in (paused, running)]
 
 
-def test_builds_show_their_status_and_replays(page):
+def test_builds_show_their_status_and_build_retries(page):
     Generation.objects.create(service="shop", build="build-1", first_seen_at=NOON - timedelta(days=1))
     Generation.objects.create(service="shop", build="build-2", first_seen_at=NOON)
     create_worker(timezone.now(), "build-2")

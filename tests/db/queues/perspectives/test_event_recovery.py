@@ -89,7 +89,7 @@ def test_commutative_projection_applies_event_out_of_order(project):
     assert PerspectiveCursor.objects.get().version == 4
 
 
-def test_rewind_replays_all_except_dead_lettered_events(project):
+def test_rewind_reapplies_all_except_dead_lettered_events(project):
     rewound = []
     state = project(after_death="continue", rewind=rewound.append)
     drain_with_failures(state, failing=[1, 3])

@@ -1,4 +1,4 @@
-"""`manage.py queues rebuild` replays each event exactly once into a stream that it has reset."""
+"""`manage.py queues rebuild` reapplies each event exactly once into a stream that it has reset."""
 
 from uuid import uuid4
 
@@ -118,7 +118,7 @@ def test_async_projection_and_rewind_are_awaited(ledger):
     assert ledger.versions() == [1, 2]
 
 
-def test_applied_stream_is_not_replayed_without_rewind(ledger):
+def test_applied_stream_is_not_reapplied_without_rewind(ledger):
     ledger.populate("a", rewind=None)
 
     with pytest.raises(CommandError):

@@ -1,4 +1,4 @@
-"""Replays on new builds, from deployment to handler call."""
+"""Build retries, from deployment to handler call."""
 
 import json
 
@@ -79,7 +79,7 @@ def letter_statuses():
     return sorted(DeadLetter.objects.values_list("recovery_status", flat=True))
 
 
-def test_repeated_checks_start_one_replay(errors, deploy):
+def test_repeated_checks_start_one_build_retry(errors, deploy):
     dead_letter_messages(3)
 
     assert deploy(NEW) == 1
@@ -89,7 +89,7 @@ def test_repeated_checks_start_one_replay(errors, deploy):
     assert [builds.check() for _ in range(3)] == [0, 0, 0]
 
 
-def test_restart_does_not_repeat_a_failed_replay(errors, deploy):
+def test_restart_does_not_repeat_a_failed_build_retry(errors, deploy):
     dead_letter_messages(1)
     assert deploy(NEW) == 1
     complete_runs()
@@ -101,7 +101,7 @@ def test_restart_does_not_repeat_a_failed_replay(errors, deploy):
     assert DeadLetter.objects.get().occurrence_count == 2
 
 
-def test_build_without_live_workers_is_not_replayed(errors, deploy):
+def test_build_without_live_workers_is_not_retried(errors, deploy):
     dead_letter_messages(1)
     builds.register(service="shop", build="build-9", types=["test.N"])
 
@@ -109,7 +109,7 @@ def test_build_without_live_workers_is_not_replayed(errors, deploy):
     assert not RecoveryRun.objects.exists()
 
 
-def test_terminal_failure_is_replayed_only_when_marked_fixed(errors, deploy):
+def test_terminal_failure_is_retried_only_when_marked_fixed(errors, deploy):
     errors["all"] = Terminal("declined")
     dead_letter_messages(1)
     assert DeadLetter.objects.get().attempts_when_dlq == 1
@@ -124,7 +124,7 @@ def test_terminal_failure_is_replayed_only_when_marked_fixed(errors, deploy):
 
 
 @pytest.mark.parametrize("status", [RecoveryStatus.PENDING, RecoveryStatus.HELD])
-def test_exhausted_letter_is_replayed(errors, deploy, status):
+def test_exhausted_letter_is_retried(errors, deploy, status):
     dead_letter_messages(1)
     DeadLetter.objects.update(recovery_attempts=99, recovery_status=status)
     errors["all"] = None
@@ -151,7 +151,7 @@ def test_each_scheduled_recovery_counts_once(errors, deploy, sql):
     assert attempt_counts == [0, 1, 2, 3]
 
 
-def test_failed_replay_does_not_reset_recovery_attempts(errors, deploy):
+def test_failed_build_retry_does_not_reset_recovery_attempts(errors, deploy):
     dead_letter_messages(1)
     DeadLetter.objects.update(recovery_attempts=1)
 
@@ -191,7 +191,7 @@ def test_hold_after_deployment_is_respected(errors, deploy):
     assert [item.state for item in RecoveryItem.objects.all()] in ([], [ItemState.SKIPPED])
 
 
-def test_replay_waits_for_its_canary(errors, deploy):
+def test_build_retry_waits_for_its_canary(errors, deploy):
     dead_letter_messages(20)
     deploy(NEW)
 
@@ -219,7 +219,7 @@ def test_failed_canary_marks_the_group_regressed(errors, deploy):
     assert item_states == [ItemState.FAILED_AGAIN] * 5 + [ItemState.SKIPPED] * 15
 
 
-def test_replay_excludes_a_group_with_only_held_letters(errors, deploy):
+def test_build_retry_excludes_a_group_with_only_held_letters(errors, deploy):
     errors.update({0: ValueError("no such order"), 1: ValueError("no such order"), 2: KeyError("tax"), "all": None})
     send_numbers(3)
     drain_inbox()

@@ -1,4 +1,4 @@
-"""Find the letters to replay on a new build, and summarise past replays. See `sql/replays.sql`."""
+"""Find the letters to retry on a new build, and summarise past build retries. See `sql/build_retries.sql`."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -13,29 +13,29 @@ from deadletters.groups.queries.sources import get_builds
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryRun, RunKind
 
 
-def replayable_letters(group_id: UUID, build: str, source: str = "") -> QuerySet[DeadLetter]:
-    """Return the letters of a group that are eligible for a replay on a build of a source or of the project."""
-    eligible = RawSQL("SELECT * FROM deadletters_replayable_letters(%s, %s, %s, now())", [group_id, build, source])
+def build_retry_letters(group_id: UUID, build: str, source: str = "") -> QuerySet[DeadLetter]:
+    """Return the letters of a group that are eligible for a retry on a build of a source or of the project."""
+    eligible = RawSQL("SELECT * FROM deadletters_build_retry_letters(%s, %s, %s, now())", [group_id, build, source])
     return DeadLetter.objects.filter(dead_letter_id__in=eligible)
 
 
-def groups_to_replay(build: str, after: UUID | None, limit: int) -> tuple[Sequence[UUID], UUID | None]:
-    """Scan `limit` groups in id order. Return those that need a replay, and the next `after` (None at the end)."""
+def build_retry_groups(build: str, after: UUID | None, limit: int) -> tuple[Sequence[UUID], UUID | None]:
+    """Scan `limit` groups in id order. Return those that need a build retry, and the next `after` (None at the end)."""
     rows = fetch_all(
-        "SELECT group_id, is_due FROM deadletters_groups_to_replay(%s, %s, %s)", [build, after or UUID(int=0), limit]
+        "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s)", [build, after or UUID(int=0), limit]
     )
     return [group_id for group_id, is_due in rows if is_due], (rows[-1][0] if len(rows) == limit else None)
 
 
-def fixed_groups_to_replay(build: str, source: str, limit: int) -> Sequence[UUID]:
-    """Return groups that are marked as fixed in a build and have not been replayed on it for a source."""
-    rows = fetch_all("SELECT * FROM deadletters_fixed_groups_to_replay(%s, %s, %s)", [build, source, limit])
+def build_retry_fixed_groups(build: str, source: str, limit: int) -> Sequence[UUID]:
+    """Return groups that are marked as fixed in a build and have not been retried on it for a source."""
+    rows = fetch_all("SELECT * FROM deadletters_build_retry_fixed_groups(%s, %s, %s)", [build, source, limit])
     return [group_id for (group_id,) in rows]
 
 
 @dataclass(frozen=True, kw_only=True)
-class ReplaySummary:
-    """The number of groups replayed on a build, and the number of items in each state."""
+class BuildRetrySummary:
+    """The number of groups retried on a build, and the number of items in each state."""
 
     generation: Generation
     groups: int
@@ -46,17 +46,17 @@ class ReplaySummary:
         return sum(self.totals.values())
 
 
-def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Sequence[ReplaySummary]:
+def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Sequence[BuildRetrySummary]:
     """Summarise the latest builds, or a source's, newest first. The project's services share a build's counts."""
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
-    runs = RecoveryRun.objects.filter(kind=RunKind.REPLAY, generation__in=builds).order_by()
+    runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation__in=builds).order_by()
     run_counts = Counter(runs.values_list("replay_source", "generation"))
     items = RecoveryItem.objects.filter(run__in=runs).order_by()
     rows = items.values_list("run__replay_source", "run__generation", "state").annotate(count=Count("*"))
     item_counts = {(source, build, state): count for source, build, state, count in rows}
     return [
-        ReplaySummary(
+        BuildRetrySummary(
             generation=generation,
             groups=run_counts[generation.source, generation.build],
             totals={state: item_counts.get((generation.source, generation.build, state), 0) for state in ItemState},

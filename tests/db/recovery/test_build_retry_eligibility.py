@@ -1,4 +1,4 @@
-"""Which letters are eligible for a replay on a new build."""
+"""Which letters are eligible for a retry on a new build."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -16,7 +16,7 @@ from deadletters.models import (
     RecoveryPolicy,
     RecoveryStatus,
 )
-from deadletters.recovery.queries import replays
+from deadletters.recovery.queries import build_retries
 from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
@@ -42,9 +42,9 @@ def create_group_letter(**fields) -> DeadLetter:
     )
 
 
-def is_replayed(group: FailureGroup, build: str = NEW) -> bool:
-    by_group = replays.groups_to_replay(build, None, 100)[0]
-    eligible = replays.replayable_letters(group.group_id, build).exists()
+def is_retried(group: FailureGroup, build: str = NEW) -> bool:
+    by_group = build_retries.build_retry_groups(build, None, 100)[0]
+    eligible = build_retries.build_retry_letters(group.group_id, build).exists()
     assert eligible == (group.group_id in by_group)
     return eligible
 
@@ -52,17 +52,17 @@ def is_replayed(group: FailureGroup, build: str = NEW) -> bool:
 def test_open_letter_from_an_old_build_is_eligible(group):
     letter = create_group_letter()
 
-    assert list(replays.replayable_letters(group.group_id, NEW)) == [letter]
-    assert is_replayed(group)
+    assert list(build_retries.build_retry_letters(group.group_id, NEW)) == [letter]
+    assert is_retried(group)
 
 
-def test_replay_follows_the_policy_for_the_type(group):
+def test_build_retry_follows_the_policy_for_the_type(group):
     create_group_letter()
     RecoveryPolicy.objects.create(message_type="shop.*", is_automatic=False)
-    assert not is_replayed(group)
+    assert not is_retried(group)
 
     RecoveryPolicy.objects.create(message_type=TYPE, source="wh_inbox", cause="attempts_exhausted")
-    assert is_replayed(group)
+    assert is_retried(group)
 
 
 LATER, BEFORE = timezone.now() + timedelta(days=1), timezone.now() - timedelta(days=1)
@@ -107,23 +107,23 @@ LETTERS = {
 def test_eligibility_by_letter_state(group, fields, expected):
     create_group_letter(**fields)
 
-    assert is_replayed(group) is expected
+    assert is_retried(group) is expected
 
 
 def test_earlier_failure_on_the_same_build_is_ineligible(group):
     letter = create_group_letter(occurrence_count=2)
     letter.occurrences.filter(number=1).update(generation=NEW)
 
-    assert not is_replayed(group)
+    assert not is_retried(group)
 
 
 def test_outbox_letter_belongs_to_its_own_service(group):
     Generation.objects.create(service="bank", build="bank-7")
     create_group_letter(source_table="wh_outbox", generation="bank-7")
-    assert not is_replayed(group)
+    assert not is_retried(group)
 
     Generation.objects.create(service="bank", build=NEW)
-    assert is_replayed(group)
+    assert is_retried(group)
 
 
 GROUPS = {
@@ -145,7 +145,9 @@ def test_eligibility_by_group_state(group, fields, transient, terminal):
     by_cause = {create_group_letter(cause=cause).pk: cause for cause in ("attempts_exhausted", "terminal")}
     rollup.roll_up()
 
-    eligible = {by_cause[pk] for pk in replays.replayable_letters(group.group_id, NEW).values_list("pk", flat=True)}
+    eligible = {
+        by_cause[pk] for pk in build_retries.build_retry_letters(group.group_id, NEW).values_list("pk", flat=True)
+    }
 
     assert eligible == {
         name for name, is_expected in (("attempts_exhausted", transient), ("terminal", terminal)) if is_expected
@@ -154,17 +156,17 @@ def test_eligibility_by_group_state(group, fields, transient, terminal):
 
 def test_letter_with_a_manual_policy_is_ineligible(group):
     create_group_letter()
-    assert is_replayed(group)
+    assert is_retried(group)
 
     RecoveryPolicy.objects.filter(cause="attempts_exhausted").update(is_automatic=False)
-    assert not is_replayed(group)
+    assert not is_retried(group)
 
 
 def test_unknown_group_or_build_has_no_letters(group):
     create_group_letter()
 
-    assert not replays.replayable_letters(uuid4(), NEW).exists()
-    assert not is_replayed(group, "build-9")
+    assert not build_retries.build_retry_letters(uuid4(), NEW).exists()
+    assert not is_retried(group, "build-9")
 
 
 def test_groups_are_paginated(group):
@@ -173,9 +175,9 @@ def test_groups_are_paginated(group):
         other = FailureGroup.objects.create(group_id=uuid4())
         GroupFingerprint.objects.create(fingerprint=f"{number:016}", version=2, group=other)
 
-    first, cursor = replays.groups_to_replay(NEW, None, 2)
-    second, cursor = replays.groups_to_replay(NEW, cursor, 2)
-    third, cursor = replays.groups_to_replay(NEW, cursor, 2)
+    first, cursor = build_retries.build_retry_groups(NEW, None, 2)
+    second, cursor = build_retries.build_retry_groups(NEW, cursor, 2)
+    third, cursor = build_retries.build_retry_groups(NEW, cursor, 2)
 
     assert [*first, *second, *third] == [group.pk]
     assert cursor is None

@@ -1,22 +1,22 @@
--- Register builds, and select the letters to replay on a new build.
+-- Register builds, and select the letters to retry on a new build.
 
--- Returns the letters of a group that are eligible for a replay on a build. A replay does not count against the policy.
+-- Returns the letters of a group that are eligible for a retry on a build. A build retry does not count against the policy.
 --
 --   * The letter is open or held by its policy. No operator has held or muted it or its group.
 --   * It has no warnings.
 --   * The group is not marked as fixed in another build.
 --   * The fix of a user with limited permissions applies only to their sources. The other letters stay out of the
---     replay that it sets off, and on other builds they are treated as if the group were not fixed.
---   * The letter has been neither replayed nor dead-lettered on this build.
+--     build retry that it sets off, and on other builds they are treated as if the group were not fixed.
+--   * The letter has been neither retried nor dead-lettered on this build.
 --   * Its policy is automatic, or its group is marked as fixed in this build.
 --   * The build handles its type or perspective. An outbox letter has no handler, so it belongs to the service whose
---     build dead-lettered it, or to any service if that build is unknown. An imported letter is replayed only if its
+--     build dead-lettered it, or to any service if that build is unknown. An imported letter is retried only if its
 --     group is marked as fixed in this build.
 --   * The build is one of the letter's source, or of this project (p_source is '') if the source follows the project
---     and has had no replay of its own on this build.
+--     and has had no build retry of its own on this build.
 --
 -- "recovery_status + 0" stops the planner from scanning all open letters instead of the group's. Takes no locks.
-CREATE FUNCTION deadletters_replayable_letters(p_group uuid, p_build text, p_source text, p_now timestamptz)
+CREATE FUNCTION deadletters_build_retry_letters(p_group uuid, p_build text, p_source text, p_now timestamptz)
 RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
     SELECT l.dead_letter_id
       FROM deadletters_failure_groups g
@@ -49,21 +49,21 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
                   ELSE b.types @> ARRAY[l.message_type] END)
 $$;
 
--- Returns the next p_limit groups after p_after in id order. is_due: the group has replayable letters and no replay run
+-- Returns the next p_limit groups after p_after in id order. is_due: the group has eligible letters and no build retry
 -- on this build of the project. JIT is off because compiling takes longer than the query.
-CREATE FUNCTION deadletters_groups_to_replay(p_build text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
+CREATE FUNCTION deadletters_build_retry_groups(p_build text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
                         WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay' AND r.replay_source = '')
-           AND EXISTS (SELECT FROM deadletters_replayable_letters(g.group_id, p_build, '', p_now))
+           AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, '', p_now))
       FROM (SELECT group_id FROM deadletters_failure_groups WHERE group_id > p_after ORDER BY group_id LIMIT p_limit) g
      ORDER BY g.group_id
 $$;
 
--- Returns up to p_limit groups that are marked as fixed in a build of p_source and still need a replay on it.
--- A connector may have followed the project earlier, so the project's replay counts if it can have included its letters.
-CREATE FUNCTION deadletters_fixed_groups_to_replay(
+-- Returns up to p_limit groups that are marked as fixed in a build of p_source and still need a retry on it.
+-- A connector may have followed the project earlier, so the project's build retry counts if it can have included its letters.
+CREATE FUNCTION deadletters_build_retry_fixed_groups(
     p_build text, p_source text, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id
@@ -74,12 +74,12 @@ CREATE FUNCTION deadletters_fixed_groups_to_replay(
                           AND (r.replay_source = p_source
                                OR r.replay_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
                                   AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))
-       AND EXISTS (SELECT FROM deadletters_replayable_letters(g.group_id, p_build, p_source, p_now))
+       AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, p_source, p_now))
      ORDER BY g.group_id
      LIMIT p_limit
 $$;
 
--- Creates or refreshes the project's builds. A service's first build needs no replay, unless there are letters from other builds.
+-- Creates or refreshes the project's builds. A service's first build needs no build retry, unless there are letters from other builds.
 --
 -- p_builds: array of {service, build, types, perspectives}.
 -- Returns their ids. Locks: the builds, ordered by service and name.
