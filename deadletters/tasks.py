@@ -125,7 +125,7 @@ def import_letters(connector: Connector) -> bool:
         # The other import may have been killed, so only its progress counts as a success.
         if ConnectorState.objects.filter(name=connector.name, last_import_at__gt=Now() - importer.LEASE).exists():
             return False
-        raise periodic.Skipped from None
+        raise periodic.NothingDone from None
 
 
 def roll_up_counts() -> None:

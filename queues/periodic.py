@@ -38,7 +38,7 @@ MAX_INTERRUPTIONS = 2
 MAX_ERROR_LENGTH = 1_000
 
 
-class Skipped(Exception):
+class NothingDone(Exception):
     """The work has done nothing this time, which is neither a success nor a failure."""
 
 
@@ -69,7 +69,7 @@ PROVIDERS: list[Callable[[], Iterable[Work]]] = []
 
 
 @dataclass(frozen=True, kw_only=True)
-class State:
+class WorkState:
     """A piece of work and its row at the database time `now`. `timetable` is that of its beat entry, if it has one."""
 
     work: Work
@@ -121,14 +121,14 @@ def create_rows() -> None:
     DueWork.objects.bulk_create([DueWork(name=work.name) for work in get_work()], ignore_conflicts=True)
 
 
-def get_states(works: Sequence[Work] | None = None) -> list[State]:
+def get_states(works: Sequence[Work] | None = None) -> list[WorkState]:
     """Return the state of each piece of work that has a row. Makes one query, and one for each beat entry."""
     works = get_work() if works is None else works
     conditions = [When(Q(name=work.name) & work.is_needed(), then=True) for work in works if work.is_needed]
     queryset = DueWork.objects.annotate(now=Now(), is_needed=Case(*conditions, default=False))
     rows = {row.name: row for row in queryset}
     return [
-        State(
+        WorkState(
             work=work,
             row=row,
             now=row.now,
@@ -248,7 +248,7 @@ def get_unfinished(max_age_seconds: float) -> list[Future[str | None]]:
     return [run for run, start in list(_running.values()) if time.monotonic() - start < max_age_seconds]
 
 
-def _run_each(waiting: deque[State], runs: Runs) -> None:
+def _run_each(waiting: deque[WorkState], runs: Runs) -> None:
     while True:
         try:
             state = waiting.popleft()
@@ -266,7 +266,7 @@ def _run_each(waiting: deque[State], runs: Runs) -> None:
         runs[name].set_result(result)
 
 
-def _run(state: State) -> str | None:
+def _run(state: WorkState) -> str | None:
     """Take the lease, run the work and record the result."""
     work, started_at = state.work, state.now
     rows = DueWork.objects.filter(name=work.name)
@@ -295,7 +295,7 @@ def _run(state: State) -> str | None:
     error, has_more = "", False
     try:
         has_more = work.function() is True
-    except Skipped:
+    except NothingDone:
         leased.update(due_at=next_at, lease_expiry=None)
         return None
     except BaseException as exception:  # A connector may raise SystemExit.

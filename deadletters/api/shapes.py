@@ -17,7 +17,7 @@ from deadletters.api.bodies import LetterChanges, ReportedSubject, get_field_nam
 from deadletters.connectors.importing.storage import ImportOutcome
 from deadletters.filters import DISPOSITIONS, STATUSES
 from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.queries.listing import Skipped
+from deadletters.letters.queries.listing import Omission
 from deadletters.models import GroupState, ItemState, RunKind, RunState
 from deadletters.recovery.waits import WaitKind
 
@@ -39,7 +39,7 @@ class Page(Serializer):
     next = CharField(allow_null=True, help_text="The `after` parameter for the next page, or null on the last page.")
     truncated = BooleanField(help_text="Only part of the records was searched, so matches may be missing.")
     skipped = ListField(
-        child=ChoiceField(choices=Skipped.values), required=False, help_text="For letters, why `truncated` is true."
+        child=ChoiceField(choices=Omission.values), required=False, help_text="For letters, why `truncated` is true."
     )
 
 

@@ -62,7 +62,7 @@ class CodeField(ChoiceField):
         super().__init__({code: capfirst(lazy(get_label, str)(code)) for code in codes}, **kwargs)
 
 
-class ReasonField(ChoiceField):
+class FailureReasonField(ChoiceField):
     """A failure reason, written as `reason_name()` returns it, or a key of `SOURCE_REASONS`."""
 
     def __init__(self, **kwargs: Any) -> None:
@@ -118,7 +118,7 @@ class LetterFilter(TimeRangeFilter):
     disposition: str = term(CodeField(DISPOSITIONS, label=_("Decision"), help_text=_("Decision made by an operator")))
     owner: str = term(OwnerField(label=_("Owner"), help_text=_("Assigned user, or - for unassigned")))
     type: str = term(TextField(label=_("Type"), help_text=_("Message type"), max_length=MAX_NAME))
-    reason: str = term(ReasonField(label=_("Reason"), help_text=_("Failure reason")))
+    reason: str = term(FailureReasonField(label=_("Reason"), help_text=_("Failure reason")))
     cause: str = term(CodeField(CAUSES, label=_("Cause"), help_text=_("Why the queue stopped retrying")))
     source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
     destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))

@@ -32,13 +32,13 @@ MAX_FINDINGS = 5
 SIGNIFICANCE = 0.001
 """The highest probability that unrelated data yields any finding."""
 MIN_EFFECT = 0.2
-"""The smallest `Finding.effect` that is reported."""
+"""The smallest `CommonAttribute.effect` that is reported."""
 MIN_SHARED = 0.9
 """The share of the sample that must have a value for it to be listed without a baseline."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Finding:
+class CommonAttribute:
     """An attribute that `count` of `total` sampled letters have, against `baseline_count` of `baseline_total`."""
 
     attribute: str
@@ -106,8 +106,8 @@ class AttributeComparison:
     skipped: int = 0
     baseline_size: int = 0
     is_same_type: bool = False
-    findings: Sequence[Finding] = ()
-    shared: Sequence[Finding] = ()
+    findings: Sequence[CommonAttribute] = ()
+    shared: Sequence[CommonAttribute] = ()
 
     @property
     def is_too_small(self) -> bool:
@@ -161,7 +161,7 @@ def get_report(filters: LetterFilter, *, now: datetime) -> AttributeComparison:
 
 def compare(
     sample: Sequence[Collection[str]], baseline: Sequence[Collection[str]], *, is_same_type: bool
-) -> tuple[list[Finding], list[Finding]]:
+) -> tuple[list[CommonAttribute], list[CommonAttribute]]:
     """Return the significant findings and the untested shared values, both ranked.
 
     Args:
@@ -182,7 +182,7 @@ def compare(
         if not is_value and (not is_same_type or field in ("build", "subject")):
             continue
         baseline_total = len(baseline) if is_same_type else baseline_counts[field]
-        finding = Finding(attribute=attribute, count=count, total=len(sample))
+        finding = CommonAttribute(attribute=attribute, count=count, total=len(sample))
         if baseline_total < MIN_BASELINE_SIZE:
             if finding.share >= MIN_SHARED:
                 shared.append(finding)
@@ -198,7 +198,7 @@ def compare(
     return _prefer_arguments(findings), _prefer_arguments(shared)
 
 
-def _prefer_arguments(findings: list[Finding]) -> list[Finding]:
+def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:
     """Leave out the findings about a task's payload that repeat one about a named argument."""
     named = {(row.value, row.count, row.baseline_count) for row in findings if row.field.startswith("arguments.")}
     return [

@@ -42,7 +42,7 @@ ACTIVITIES = {
 """By the name of the work. Apart from imports, any other work is maintenance."""
 
 
-class Cause(StrEnum):
+class OverdueCause(StrEnum):
     """The likely reason why work is overdue. `components/health.html` explains each."""
 
     FAILING = "failing"
@@ -67,7 +67,7 @@ class Problem:
         succeeded_at: The oldest of the last successes, or None if some of the work has never succeeded.
     """
 
-    cause: Cause
+    cause: OverdueCause
     detail: str
     activities: Sequence[Activity]
     connectors: Sequence[str]
@@ -85,7 +85,7 @@ def get_activity(work: periodic.Work) -> Activity:
     return ACTIVITIES.get(work.name, Activity.MAINTENANCE)
 
 
-def _get_oldest_success(states: Sequence[periodic.State]) -> datetime | None:
+def _get_oldest_success(states: Sequence[periodic.WorkState]) -> datetime | None:
     times = [state.row.succeeded_at for state in states if state.row.succeeded_at]
     return min(times) if len(times) == len(states) else None
 
@@ -102,7 +102,7 @@ class Health:
         for work in works:
             if work.name not in known:  # Neither `migrate` nor a worker has seen this work, so it is reported at once.
                 row = DueWork(name=work.name, created_at=self.now - 2 * get_grace(), interruptions=0, error="")
-                states.append(periodic.State(work=work, row=row, now=self.now, is_needed=False, timetable=None))
+                states.append(periodic.WorkState(work=work, row=row, now=self.now, is_needed=False, timetable=None))
         self.is_recovery_enabled = all(state.is_enabled for state in states if state.work.entry == RECOVERY_SCHEDULE)
         self.has_ever_run = any(state.row.started_at or state.row.succeeded_at for state in states)
         # A new installation gets no grace, because nothing shows that it works.
@@ -135,30 +135,30 @@ class Health:
             for (cause, detail), states in by_cause.items()
         ]
 
-    def _find_cause(self, state: periodic.State) -> tuple[Cause, str]:
+    def _find_cause(self, state: periodic.WorkState) -> tuple[OverdueCause, str]:
         row, recently = state.row, self.now - get_grace()
         if state.is_running and row.started_at and row.started_at < recently:
-            return Cause.HANGING, ""
+            return OverdueCause.HANGING, ""
         # The result of the last run explains nothing if no worker has come back for the next one.
         if row.started_at and max(row.lease_expiry or recently, state.due_at or recently) > recently:
             if state.interruptions:
-                return Cause.INTERRUPTED, ""
+                return OverdueCause.INTERRUPTED, ""
             if row.error:
-                return Cause.FAILING, row.error
+                return OverdueCause.FAILING, row.error
 
         queue = conf().get_celery_queue(state.work.role or schedule.get_tick().role)
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
         if not consumers:
             uses_cron = self.has_ever_run and not self._last_tick and not self._workers
-            return Cause.NO_CRON if uses_cron else Cause.NO_WORKER, queue
+            return OverdueCause.NO_CRON if uses_cron else OverdueCause.NO_WORKER, queue
         if not any(worker["has_broker"] for worker in consumers):
-            return Cause.NO_BROKER, ""
+            return OverdueCause.NO_BROKER, ""
         if self._is_tick_disabled:
-            return Cause.TICK_DISABLED, schedule.get_tick().name
+            return OverdueCause.TICK_DISABLED, schedule.get_tick().name
         if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
-            return Cause.BUSY, queue
+            return OverdueCause.BUSY, queue
         has_ticks = self._last_tick and self._last_tick > self.now - get_grace() / 2 - periodic.TICK_PRECISION
-        return Cause.NOT_STARTED if has_ticks else Cause.NO_BEAT, queue
+        return OverdueCause.NOT_STARTED if has_ticks else OverdueCause.NO_BEAT, queue
 
     @cached_property
     def _workers(self) -> Sequence[Any]:

@@ -107,7 +107,7 @@ class ChangesSinceVisit:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Build:
+class RecentBuild:
     """A recent build with the results of its retries. `is_live` means that a worker is running it."""
 
     retries: build_retries.BuildRetrySummary
@@ -228,11 +228,11 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
     return CursorPage(rows=rows, total=unfinished.values("pk")[: COUNT_CAP + 1].count())
 
 
-def get_latest_builds(source: str | None = None) -> Sequence[Build]:
+def get_latest_builds(source: str | None = None) -> Sequence[RecentBuild]:
     """Return the most recent builds, newest first."""
     live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
     live |= {(name, name, build) for name, workers in summarize_workers().items() for build in workers.builds}
     return [
-        Build(retries=row, is_live=(row.generation.source, row.generation.service, row.generation.build) in live)
+        RecentBuild(retries=row, is_live=(row.generation.source, row.generation.service, row.generation.build) in live)
         for row in build_retries.summarize_recent_builds(LAST_BUILDS, source)
     ]

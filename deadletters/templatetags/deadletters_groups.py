@@ -8,7 +8,7 @@ from django import template
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import FailureGroup
-from deadletters.reports.common_attributes import Finding
+from deadletters.reports.common_attributes import CommonAttribute
 
 register = template.Library()
 
@@ -33,7 +33,7 @@ def percent(share: float) -> int:
 
 
 @register.simple_tag
-def finding_query(filters: LetterFilter, finding: Finding) -> str:
+def finding_query(filters: LetterFilter, finding: CommonAttribute) -> str:
     """Return the query string for the letters that match both the filter and a finding."""
     return filters.query(**finding.terms)
 

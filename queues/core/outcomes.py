@@ -178,7 +178,7 @@ def are_delays_exhausted(delays: int, limits: RetryLimits) -> bool:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Decision:
+class AttemptOutcome:
     """The outcome of an attempt that raised. `cause` is set if the message must be dead-lettered."""
 
     kind: OutcomeKind
@@ -187,17 +187,19 @@ class Decision:
     delay: timedelta | None = None
 
 
-def decide(handling: ErrorHandling, *, attempts: int, delays: int, releases: int, limits: RetryLimits) -> Decision:
+def decide(
+    handling: ErrorHandling, *, attempts: int, delays: int, releases: int, limits: RetryLimits
+) -> AttemptOutcome:
     """Apply the retry limits. `attempts` includes the current attempt; `delays` and `releases` do not."""
     reason = handling.reason
     if handling.action is ErrorAction.DELAY:
         if are_delays_exhausted(delays, limits):
-            return Decision(kind=OutcomeKind.FAILURE, cause=Cause.DELAY_CAP, reason=reason)
-        return Decision(kind=OutcomeKind.DELAYED, cause=None, reason=reason, delay=handling.delay)
+            return AttemptOutcome(kind=OutcomeKind.FAILURE, cause=Cause.DELAY_CAP, reason=reason)
+        return AttemptOutcome(kind=OutcomeKind.DELAYED, cause=None, reason=reason, delay=handling.delay)
     if handling.action is ErrorAction.TERMINAL:
-        return Decision(kind=OutcomeKind.TERMINAL, cause=Cause.TERMINAL, reason=reason)
+        return AttemptOutcome(kind=OutcomeKind.TERMINAL, cause=Cause.TERMINAL, reason=reason)
     if not is_exhausted(attempts_used(attempts, delays, releases), limits):
-        return Decision(kind=OutcomeKind.FAILURE, cause=None, reason=reason)
+        return AttemptOutcome(kind=OutcomeKind.FAILURE, cause=None, reason=reason)
     if reason is FailureReason.UNKNOWN:
         reason = FailureReason.MAX_ATTEMPTS_EXCEEDED
-    return Decision(kind=OutcomeKind.FAILURE, cause=Cause.ATTEMPTS_EXHAUSTED, reason=reason)
+    return AttemptOutcome(kind=OutcomeKind.FAILURE, cause=Cause.ATTEMPTS_EXHAUSTED, reason=reason)

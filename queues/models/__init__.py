@@ -13,7 +13,7 @@ from queues.models.events import (
     PerspectiveSubscription,
     StoredEvent,
 )
-from queues.models.messages import InboxMessage, MessageRow, OutboxMessage, PerspectiveEvent, Source, WorkRow
+from queues.models.messages import InboxMessage, OutboxMessage, PayloadRow, PerspectiveEvent, Source, WorkRow
 from queues.models.records import DeliveryLogEntry, SeenMessage, ServiceInstance
 from queues.models.schedule import DueWork, PendingWakeup
 from queues.models.streams import Arrival, Stream, StreamBlock
@@ -28,9 +28,9 @@ __all__ = [
     "Destination",
     "DueWork",
     "InboxMessage",
-    "MessageRow",
     "OutboxMessage",
     "PauseKind",
+    "PayloadRow",
     "PendingRebuild",
     "PendingWakeup",
     "PerspectiveCursor",

@@ -7,7 +7,7 @@ deltas up into totals. The exact count is the total plus the pending deltas.
 from django.db import models
 
 
-class Counters(models.Model):
+class CounterRow(models.Model):
     """Message counts.
 
     Attributes:
@@ -26,7 +26,7 @@ class Counters(models.Model):
         abstract = True
 
 
-class CounterDelta(Counters):
+class CounterDelta(CounterRow):
     """A pending change to a source's counters, written in the transaction that changes the messages."""
 
     id = models.BigAutoField(primary_key=True)
@@ -37,7 +37,7 @@ class CounterDelta(Counters):
         required_db_vendor = "postgresql"
 
 
-class CounterTotal(Counters):
+class CounterTotal(CounterRow):
     """The counters of a source, excluding pending deltas."""
 
     id = models.BigAutoField(primary_key=True)

@@ -65,7 +65,7 @@ class WorkRow(models.Model):
         abstract = True
 
 
-class MessageRow(WorkRow):
+class PayloadRow(WorkRow):
     """A work row that contains its payload, in `event_data`."""
 
     message_id = models.UUIDField(primary_key=True)
@@ -136,7 +136,7 @@ def message_indexes(table: str, lane: str | Coalesce) -> list[models.Index]:
     ]
 
 
-class InboxMessage(MessageRow):
+class InboxMessage(PayloadRow):
     """A message waiting for its handler."""
 
     handler_name = models.CharField(max_length=500, db_default="")
@@ -153,7 +153,7 @@ class InboxMessage(MessageRow):
         indexes = message_indexes("wh_inbox", "message_type")
 
 
-class OutboxMessage(MessageRow):
+class OutboxMessage(PayloadRow):
     """A message waiting to be published to its destination."""
 
     destination = models.CharField(max_length=500, null=True)

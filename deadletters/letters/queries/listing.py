@@ -63,7 +63,7 @@ MAX_UNINDEXED = 1_000
 _MAX_UUID = UUID(int=2**128 - 1)
 
 
-class Skipped(TextChoices):
+class Omission(TextChoices):
     """Why a page may lack letters that match. See `LetterPage.skipped_messages`."""
 
     SCAN = "scan", gettext_lazy("Only the newest %(limit)s letters were checked. Add until: to check older letters.")
@@ -82,13 +82,13 @@ class LetterPage(CursorPage[LetterRow]):
     Attributes:
         newest: The cursor to pass to `count_newer` when polling for new letters.
         querysets: The matching letters on all pages, for counting.
-        skipped: Why letters may be missing. After `Skipped.DEADLINE`, the page can have few or no rows, and `next`
+        skipped: Why letters may be missing. After `Omission.DEADLINE`, the page can have few or no rows, and `next`
             continues the search.
     """
 
     newest: Cursor | None
     querysets: Sequence[QuerySet[DeadLetter]] = ()
-    skipped: Sequence[Skipped] = ()
+    skipped: Sequence[Omission] = ()
 
     @property
     def skipped_messages(self) -> dict[str, str]:
@@ -109,17 +109,17 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         querysets = [_apply_scan_filters(letters, filters) for letters in candidates]
         found, stopped_at, is_late = _search_payloads(candidates, filters, filters.size + 1)
         letters = fetch([DeadLetter.objects.filter(pk__in=found)], None, filters.size + 1)
-        skipped = [Skipped.DEADLINE] if is_late else []
+        skipped = [Omission.DEADLINE] if is_late else []
     else:
         querysets, truncated = _scan(candidates, filters)
         letters = fetch(querysets, filters.after, filters.size + 1)
-        skipped = [Skipped.SCAN] if truncated else []
+        skipped = [Omission.SCAN] if truncated else []
     rows = with_subjects(letters[: filters.size])
     if (filters.reads_payloads or filters.search_text) and _exists(_get_unindexed(filters, now)):
-        skipped.append(Skipped.INDEX)
+        skipped.append(Omission.INDEX)
     unsearchable = (_apply_scan_filters(letters, replace(filters, searchable="no")) for letters in candidates)
     if filters.reads_payloads and not filters.searchable and _exists(list(unsearchable)):
-        skipped.append(Skipped.HIDDEN)
+        skipped.append(Omission.HIDDEN)
 
     # Using a future-dated letter as the newest would hide every arrival until that date.
     cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
@@ -139,7 +139,7 @@ def iter_pages(filters: LetterFilter, limit: int, *, size: int, now: datetime) -
     while limit > 0:
         page = get_page(replace(filters, size=min(size, limit)), now=now)
         yield page
-        if not isinstance(page.next, Cursor) or Skipped.DEADLINE in page.skipped:
+        if not isinstance(page.next, Cursor) or Omission.DEADLINE in page.skipped:
             return
         filters, limit = replace(filters, after=page.next), limit - len(page.rows)
 

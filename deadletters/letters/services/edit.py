@@ -59,7 +59,7 @@ class Draft:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Preview:
+class EditPreview:
     """Masked diffs of an edit against the current and the original payload."""
 
     from_current: Sequence[DiffLine]
@@ -87,7 +87,7 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
 
 def preview(
     *, dead_letter_id: UUID, text: str, user: Any, row_version: int, max_bytes: int = MAX_PAYLOAD_BYTES
-) -> Preview:
+) -> EditPreview:
     """Validate an edit and return its diffs without saving it. See `edit_payload` for errors."""
     draft = get_draft(dead_letter_id=dead_letter_id, user=user, max_bytes=max_bytes)
     if editable_json.has_too_many_values(text):
@@ -103,7 +103,7 @@ def preview(
         from_original = [DiffLine(kind="gap", text=error_message(error))]
     else:
         from_original = _diff_versions(original, edited)
-    return Preview(from_current=editable_json.diff_lines(draft.text, edited), from_original=from_original)
+    return EditPreview(from_current=editable_json.diff_lines(draft.text, edited), from_original=from_original)
 
 
 @transaction.atomic

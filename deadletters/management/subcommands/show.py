@@ -48,7 +48,7 @@ def handle_list(context: Context) -> int:
     for message in skipped.values():
         context.write_message(message)
     if cursor:
-        verb = "may match" if listing.Skipped.DEADLINE in skipped else "match"
+        verb = "may match" if listing.Omission.DEADLINE in skipped else "match"
         context.write_message(f"More letters {verb}. Continue with --after={cursor}")
     return SUCCESS
 

@@ -119,7 +119,7 @@ def _render_list(
     page = listing.get_page(filters, now=now)
 
     def count_letters() -> counts.LetterCount:
-        if listing.Skipped.DEADLINE in page.skipped and not count_exactly:
+        if listing.Omission.DEADLINE in page.skipped and not count_exactly:
             return replace(counts.count_rows(page.rows), total=len(page.rows) + 1, is_capped=True)
         if page.next is None and filters.after is None:
             return counts.count_rows(page.rows)

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from deadletters.payloads.attributes import MAX_JSON_LENGTH, extract_attributes
-from deadletters.reports.common_attributes import Finding, compare
+from deadletters.reports.common_attributes import CommonAttribute, compare
 from queues.masking.documents import mask_json
 
 
@@ -66,7 +66,7 @@ def test_oversized_message_is_skipped(payload):
 
 
 def test_p_value_matches_the_lady_tasting_tea():
-    finding = Finding(attribute="milk", count=3, total=4, baseline_count=1, baseline_total=4)
+    finding = CommonAttribute(attribute="milk", count=3, total=4, baseline_count=1, baseline_total=4)
 
     assert finding.get_p_value() == pytest.approx(17 / 70)
 

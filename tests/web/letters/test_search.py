@@ -417,8 +417,8 @@ def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeyp
     export = b"".join(page.get("/letters/export.csv", {"payload": "quoted"}).streaming_content).decode()
     call_command("dead_letters", "list", "--payload", "quoted", "--as", create_user("lea", "Leads").username)
     messages = capsys.readouterr().err
-    assert str(listing.Skipped.DEADLINE.label) in export
-    assert str(listing.Skipped.DEADLINE.label) in messages
+    assert str(listing.Omission.DEADLINE.label) in export
+    assert str(listing.Omission.DEADLINE.label) in messages
     assert "--after" in messages
 
 
