@@ -16,7 +16,7 @@ from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.core.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER
 from deadletters.errors.fingerprints import SQL_VERSION
 from deadletters.groups import refingerprint, rollup
-from deadletters.letters import search, subject_rules
+from deadletters.letters import search
 from deadletters.letters.services import retention
 from deadletters.models import (
     ConnectorState,
@@ -34,6 +34,7 @@ from deadletters.models import (
 )
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
+from deadletters.subjects import rules as subject_rules
 from queues import periodic, schedule, wakeups
 from queues.conf import conf
 from queues.models import ServiceInstance

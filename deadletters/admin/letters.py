@@ -21,13 +21,13 @@ from deadletters.core.labels import get_label
 from deadletters.core.permissions import VIEW
 from deadletters.core.source_reasons import SOURCE_REASONS, has_source_reason
 from deadletters.filters import reason_name
-from deadletters.groups.queries import counts
 from deadletters.letters.actions import TRIAGE_ACTIONS
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.rows import load_error_lines
 from deadletters.letters.services import change_letter
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
+from deadletters.subjects.queries import count_by_subject
 from queues.admin.base import MAX_LINE, masked, table
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_subject
@@ -134,7 +134,7 @@ class DeadLetterAdmin(TriageAdmin):
     @admin.display(description="subjects")
     def subjects_table(self, letter: DeadLetter) -> str:
         subjects = list(letter.subjects.order_by("position")[:MAX_RELATED_ROWS])
-        subject_counts = counts.count_by_subject(subject.subject_key for subject in subjects)
+        subject_counts = count_by_subject(subject.subject_key for subject in subjects)
         rows = [
             (
                 subject.type,

@@ -8,9 +8,9 @@ from django.contrib import admin
 
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
-from deadletters.letters.subject_rules import restart_scan
 from deadletters.models import SubjectRule
-from deadletters.reports.subject_fields import preview_rule
+from deadletters.subjects.fields import preview_rule
+from deadletters.subjects.rules import restart_scan
 
 PREVIEW = "_preview"
 """Name of the "Preview" submit button."""

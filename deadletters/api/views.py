@@ -48,8 +48,10 @@ from deadletters.recovery import services as run_services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
-from deadletters.reports import export_audit, export_letters, export_queries, export_records, subjects
+from deadletters.reports import export_audit, export_letters, export_queries, export_records
 from deadletters.reports.export_formats import format_time
+from deadletters.subjects import listing as subjects
+from deadletters.subjects.queries import get_subject_key
 from queues.core.exceptions import PayloadUnreadable
 from queues.masking.text import mask_subject, mask_text
 
@@ -384,7 +386,7 @@ def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
 
 def _find_subject(subject_type: str, subject_id: str) -> UUID:
     """Return a subject's key. A masked subject is never found, because that would confirm a guess at its ID."""
-    key = listing.get_subject_key(subject_type, subject_id)
+    key = get_subject_key(subject_type, subject_id)
     is_masked = mask_subject(subject_type, subject_id) != subject_id
     if is_masked or not DeadLetterSubject.objects.filter(subject_key=key).exists():
         raise ObjectDoesNotExist

@@ -20,8 +20,6 @@ from deadletters.core.db import fetch_all
 from deadletters.core.rights import AllowedSources
 from deadletters.erasure.mentions import Mentions, join_columns
 from deadletters.groups import regrouping, rollup
-from deadletters.letters.queries.listing import get_subject_key
-from deadletters.letters.services.purge import IS_LEGALLY_HELD
 from deadletters.models import (
     AuditText,
     ConnectorState,
@@ -44,6 +42,8 @@ from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import store
 from deadletters.reports.export_letters import serialize_note
+from deadletters.subjects.holds import IS_LEGALLY_HELD
+from deadletters.subjects.queries import get_subject_key
 from queues.core.json_text import dump_json
 from queues.core.sources import BROKER, INBOX
 from queues.models import DeliveryLogEntry, OutboxMessage

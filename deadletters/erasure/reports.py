@@ -12,9 +12,9 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.rights import AllowedSources
 from deadletters.erasure.steps import LETTER_TABLES, MAX_LISTED_LETTERS, list_searched_models
-from deadletters.letters.services.purge import IS_LEGALLY_HELD
 from deadletters.models import DeadLetter, Erasure, LegalHold, OperatorAction, RecoveryStatus
 from deadletters.models.activity import NAME_PREFIX
+from deadletters.subjects.holds import IS_LEGALLY_HELD
 from queues.models import Stream, StreamBlock
 
 COPY_LABELS = {

@@ -30,9 +30,10 @@ from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.reports import ErasureReport, Kept
 from deadletters.erasure.steps import Step, Steps, filter_former_letters, select_letters
-from deadletters.letters import erased, subject_rules
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, Erasure, LegalHold, Occurrence
+from deadletters.subjects import erased
+from deadletters.subjects import rules as subject_rules
 from queues.masking.text import mask_subject
 
 CONFLICTS = ("legal_hold", "more_letters", "rules_pending")

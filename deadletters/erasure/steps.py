@@ -18,7 +18,6 @@ from deadletters.core.rights import get_allowed_sources
 from deadletters.core.timeouts import statement_timeout
 from deadletters.erasure.copies import Copies, filter_by_group, get_subject_types, list_messages
 from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
-from deadletters.letters.queries.listing import get_subject_key
 from deadletters.letters.services.purge import purge_letters
 from deadletters.models import (
     AuditText,
@@ -40,6 +39,7 @@ from deadletters.models import (
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import TYPE_PREFIX
+from deadletters.subjects.queries import get_subject_key
 from queues.models import DeliveryLogEntry, OutboxMessage
 
 PURGE_BATCH_SIZE = 500

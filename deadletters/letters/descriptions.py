@@ -5,8 +5,8 @@ from django.db.models.functions import Left
 
 from deadletters.errors.error_lines import get_error_line
 from deadletters.errors.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
-from deadletters.letters.masked import MAX_FIELD_LENGTH, get_view_version
 from deadletters.models import DeadLetter, FailureGroup, Occurrence
+from deadletters.payloads.letters import MAX_FIELD_LENGTH, get_view_version
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_text
 

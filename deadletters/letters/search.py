@@ -21,12 +21,13 @@ from django.db.models.lookups import Exact
 
 from deadletters.common.text import escape_controls, make_storable
 from deadletters.errors.error_lines import get_error_line, mask_error_line, mask_other_error_lines
-from deadletters.letters import descriptions, subject_rules
-from deadletters.letters.masked import get_view_version, mask_letter, read_letters
+from deadletters.letters import descriptions
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry, SubjectCount
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.payloads.attributes import ROOTS, extract_attributes
+from deadletters.payloads.letters import get_view_version, mask_letter, read_letters
+from deadletters.subjects import rules as subject_rules
 from queues.logs import get_logger
 from queues.masking.text import MASK, mask_and_truncate, mask_subject
 

@@ -14,11 +14,11 @@ from uuid_utils.compat import uuid7
 
 from deadletters.common.tokens import format_token
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.connectors.subjects import add_subjects, has_subject_rules
 from deadletters.connectors.transport import find_secrets, load_letters
 from deadletters.core import wakeups
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter
+from deadletters.subjects.expressions import add_subjects, has_subject_rules
 from queues import outbox
 from queues.conf import conf
 from queues.core.dead_letters import (

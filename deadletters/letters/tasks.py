@@ -11,7 +11,7 @@ from typing import Any
 from deadletters.client.messages import is_task
 from deadletters.common.calls import read_arguments
 from deadletters.common.text import escape_controls
-from deadletters.letters.masked import MaskedLetter
+from deadletters.payloads.letters import MaskedLetter
 from queues.core.json_text import dump_json
 from queues.masking.text import mask_and_truncate, mask_text
 

@@ -11,7 +11,7 @@ class Erasure(models.Model):
     The subject's ID is not stored, so the caller passes it again with each step.
 
     Attributes:
-        digest: The keyed hash of the subject. See `deadletters.letters.erased`.
+        digest: The keyed hash of the subject. See `deadletters.subjects.erased`.
         key_id: Identifies the key of that hash, without revealing it.
         sources: The sources that the user could purge, or NULL for every source.
         can_reveal: The user could reveal masked values, and so may learn where the ID still occurs.

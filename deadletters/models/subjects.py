@@ -121,7 +121,7 @@ def validate_expression(expression: str) -> None:
 
 
 class SubjectRule(models.Model):
-    """Takes subjects from a field of each letter. See `letters.subject_rules`."""
+    """Takes subjects from a field of each letter. See `subjects.rules`."""
 
     id = models.BigAutoField(primary_key=True)
     subject_type = models.CharField(

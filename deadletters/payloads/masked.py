@@ -1,4 +1,4 @@
-"""Decode and mask a payload. For a stored letter, use `letters.masked`."""
+"""Decode and mask a payload. For a stored letter, use `payloads.letters`."""
 
 import codecs
 from contextlib import suppress

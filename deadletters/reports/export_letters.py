@@ -19,11 +19,11 @@ from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.core.source_reasons import get_source_reason
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
-from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Note, Occurrence
+from deadletters.payloads.letters import mask_field, mask_letter
 from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
 from queues.core.json_text import RawJSON, dump_json

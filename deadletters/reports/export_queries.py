@@ -10,9 +10,9 @@ from django.db.models.functions import Coalesce
 
 from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange
-from deadletters.letters.masked import mask_letter, with_contents
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.payloads.letters import mask_letter, with_contents
 from queues.masking.documents import MaskedJSON
 
 PAGE_SIZE = 2_000

@@ -10,7 +10,7 @@ from deadletters.models import RecoveryItem, RecoveryRun
 from deadletters.recovery.waits import Wait
 from deadletters.reports.export_formats import format_time
 from deadletters.reports.export_letters import DISPOSITION_NAMES
-from deadletters.reports.subjects import SubjectRow
+from deadletters.subjects.listing import SubjectRow
 from queues.masking.text import mask_subject, mask_text
 
 

@@ -32,8 +32,8 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.recovery.queries import build_retries, runs
-from deadletters.reports import subjects
 from deadletters.reports.sources import get_sources
+from deadletters.subjects import listing as subjects
 from queues import heartbeat
 from queues.models import ServiceInstance
 

@@ -17,9 +17,8 @@ from deadletters.core.labels import source_label
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.filters import Cursor, CursorPage
-from deadletters.groups.queries import counts
 from deadletters.letters.queries.detail import MAX_NOTES, get_stream_name
-from deadletters.letters.queries.listing import get_cursor, get_subject_key
+from deadletters.letters.queries.listing import get_cursor
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
 from deadletters.letters.queries.timeline import Event, Timeline
 from deadletters.models import (
@@ -33,6 +32,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
+from deadletters.subjects.queries import count_by_subject, get_subject_key
 from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store.controls import count_stream_messages
@@ -204,7 +204,7 @@ def get_notes(subject_key: UUID) -> Sequence[Note]:
 def count_by_status(subject_type: str, subject_id: str) -> Mapping[int, int]:
     """Return a subject's exact, non-zero letter counts by recovery status."""
     key = get_subject_key(subject_type, subject_id)
-    return counts.count_by_subject([key]).get(key, {})
+    return count_by_subject([key]).get(key, {})
 
 
 def get_letter_page(

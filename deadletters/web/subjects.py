@@ -30,10 +30,11 @@ from deadletters.erasure import services as erasure
 from deadletters.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.letters import services
 from deadletters.letters.queries import counts
-from deadletters.letters.queries.listing import get_subject_key
-from deadletters.letters.services.notes import select_subject_letters
 from deadletters.models import RecoveryStatus, SubjectScan
-from deadletters.reports import subject_detail, subject_fields, subjects
+from deadletters.reports import subject_detail
+from deadletters.subjects import fields as subject_fields
+from deadletters.subjects import listing as subjects
+from deadletters.subjects.queries import get_subject_key, select_subject_letters
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request

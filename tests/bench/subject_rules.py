@@ -9,8 +9,8 @@ from django.core.management import call_command
 from django.db import connection
 
 from deadletters import tasks
-from deadletters.letters.subject_rules import restart_scan
 from deadletters.models import DeadLetterSubject, SubjectRule, SubjectScan
+from deadletters.subjects.rules import restart_scan
 from queues.conf import conf
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.inbox import drain_inbox

@@ -29,12 +29,12 @@ from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.broker_tasks import decompress, identify_task
 from deadletters.connectors.importing.sightings import BROKER, WORKER, Sightings
 from deadletters.connectors.receipts import IssuedToken, find_tokens
-from deadletters.connectors.subjects import add_subjects
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
 from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RecoveryStatus, RemoteSource
+from deadletters.subjects.expressions import add_subjects
 from queues import hooks
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage

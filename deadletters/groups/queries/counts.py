@@ -5,8 +5,8 @@ cause a letter to be missed or counted twice. Counts of zero are omitted. A `sou
 all sources.
 """
 
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
@@ -72,25 +72,6 @@ def count_by_fingerprint(fingerprint: str, version: int) -> int:
         [fingerprint, version],
     )
     return int(count)
-
-
-def count_by_subject(keys: Iterable[UUID]) -> Mapping[UUID, Mapping[int, int]]:
-    """Return letter counts by subject key and then by recovery status."""
-    rows = fetch_all(
-        """
-        SELECT subject_key, recovery_status, sum(n)::bigint
-          FROM (SELECT subject_key, recovery_status, n FROM deadletters_subject_counts
-                UNION ALL
-                SELECT subject_key, recovery_status, n FROM deadletters_subject_deltas) c
-         WHERE subject_key = ANY (%s)
-         GROUP BY 1, 2 HAVING sum(n) <> 0
-        """,
-        [list(keys)],
-    )
-    counts: defaultdict[UUID, dict[int, int]] = defaultdict(dict)
-    for key, status, count in rows:
-        counts[key][status] = count
-    return dict(counts)
 
 
 def get_hourly_counts(

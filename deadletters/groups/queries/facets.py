@@ -19,10 +19,10 @@ from deadletters.core.digests import get_sort_key, get_sort_salt
 from deadletters.core.labels import display_name, get_reason_title
 from deadletters.core.source_reasons import SOURCE_REASON_SQL
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter, reason_name
-from deadletters.groups.queries import counts
 from deadletters.letters.search import fold
 from deadletters.models import RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME, TYPE_PREFIX
+from deadletters.subjects.queries import count_by_subject
 from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 10_000
@@ -309,7 +309,7 @@ def _get_subject_page(filters: GroupFilter) -> FacetPage:
     page = _paginate(candidates, filters)
     if filters.source:
         return replace(page, truncated=True, scan_limit=SCAN_LIMIT) if scanned >= SCAN_LIMIT else page
-    exact_counts = counts.count_by_subject(row.subject_key for row in page.rows if row.subject_key)
+    exact_counts = count_by_subject(row.subject_key for row in page.rows if row.subject_key)
     rows = []
     for row in page.rows:
         by_status = exact_counts.get(row.subject_key, {}) if row.subject_key else {}

@@ -14,8 +14,8 @@ from deadletters.groups.queries import lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
 from deadletters.groups.queries.sources import SOURCE_GROUPS
 from deadletters.letters import search
-from deadletters.letters.masked import get_view_version
 from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
+from deadletters.payloads.letters import get_view_version
 from queues.masking.text import mask_text
 
 COUNT_CAP = 10_000

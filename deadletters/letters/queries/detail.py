@@ -13,7 +13,6 @@ from django.db.models.functions import Left
 
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
-from deadletters.letters.masked import with_contents
 from deadletters.letters.queries.versions import get_versions
 from deadletters.models import (
     DeadLetter,
@@ -26,6 +25,7 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryStatus,
 )
+from deadletters.payloads.letters import with_contents
 from queues.core.messages import as_uuid, stream_uuid
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.models import StoredEvent

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError, connection
+from django.db import DatabaseError
 from django.db.models import Q, QuerySet, TextChoices, UUIDField, Value
 from django.db.models.functions import Coalesce, Left
 from django.utils.translation import gettext as _
@@ -37,6 +37,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
+from deadletters.subjects.queries import get_subject_key
 
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
 COUNT_CAP = 10_000
@@ -247,13 +248,6 @@ def get_summaries(dead_letter_ids: Iterable[UUID]) -> Mapping[UUID, DeadLetter]:
     letters = DeadLetter.objects.only(*LIST_FIELDS, "stream_id").in_bulk(list(dead_letter_ids))
     load_error_lines(letters.values())
     return letters
-
-
-def get_subject_key(subject_type: str, subject_id: str) -> UUID:
-    """Return the hash under which a subject is indexed and counted."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_subject_key(%s, %s)", [subject_type, subject_id])
-        return UUID(str(cursor.fetchone()[0]))
 
 
 def requires_scan(filters: LetterFilter) -> bool:

@@ -7,8 +7,8 @@ from uuid import UUID
 from django.db.models import QuerySet, TextField
 from django.db.models.functions import Cast
 
-from deadletters.letters.masked import LETTER_PAYLOAD, PARAMETERS, select_payload
 from deadletters.models import DeadLetter, DeadLetterPayload
+from deadletters.payloads.letters import LETTER_PAYLOAD, PARAMETERS, select_payload
 
 MAX_LISTED = 50
 PAYLOADS_PER_QUERY = 25

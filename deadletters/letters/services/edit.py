@@ -19,7 +19,6 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message, field_error
 from deadletters.core.labels import get_label
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.masked import mask_letter
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
@@ -27,6 +26,7 @@ from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads import celery_tasks, editable_json
 from deadletters.payloads.editable_json import DiffLine, Secret
+from deadletters.payloads.letters import mask_letter
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.json_text import dump_json

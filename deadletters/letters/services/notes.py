@@ -14,8 +14,8 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_selection
 from deadletters.common.text import make_storable
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.queries.listing import get_subject_key
 from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, Note
+from deadletters.subjects.queries import get_subject_key, select_subject_letters
 
 MAX_NOTE = 4_000
 """Maximum length of a note, in characters."""
@@ -80,11 +80,6 @@ def select_group_letters(group_id: UUID) -> QuerySet[DeadLetter]:
     """Return the letters of a group. A user who may triage any of them may add a note to the group."""
     fingerprints = GroupFingerprint.objects.filter(group=group_id)
     return DeadLetter.objects.filter(error_fingerprint__in=fingerprints.values("fingerprint"))
-
-
-def select_subject_letters(key: UUID) -> QuerySet[DeadLetter]:
-    """Return the letters of a subject. A user who may triage any of them may add a note to the subject."""
-    return DeadLetter.objects.filter(subjects__subject_key=key)
 
 
 def clean_note(text: str) -> str:

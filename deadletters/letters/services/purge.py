@@ -6,7 +6,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import connection, transaction
-from django.db.models import BooleanField, Case, Func, QuerySet, When
+from django.db.models import Case, QuerySet, When
 from django.db.models.functions import Greatest
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
@@ -18,8 +18,8 @@ from deadletters.filters import Cursor, LetterFilter
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import clean_reason
-from deadletters.letters.subject_rules import select_rules_that_may_hold
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.subjects.rules import select_rules_that_may_hold
 from queues import wakeups
 from queues.core.sources import SOURCES
 from queues.store.controls import database_now
@@ -54,15 +54,6 @@ class PurgeResult:
 
     purged: int
     skipped: Mapping[UUID, str] = field(default_factory=dict)
-
-
-# OFFSET forces a lookup by key. As a join, the view may be read in full for each letter.
-IS_LEGALLY_HELD = Func(
-    "dead_letter_id",
-    template="EXISTS (SELECT FROM deadletters_legally_held h WHERE h.dead_letter_id = %(expressions)s OFFSET 0)",
-    output_field=BooleanField(),
-)
-"""The condition that the letter in a row's `dead_letter_id` is under a legal hold."""
 
 
 @transaction.atomic

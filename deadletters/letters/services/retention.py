@@ -29,9 +29,6 @@ from deadletters.core import permissions
 from deadletters.core.db import fetch_all
 from deadletters.core.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
 from deadletters.filters import STATUSES
-from deadletters.letters import erased
-from deadletters.letters.services.purge import IS_LEGALLY_HELD
-from deadletters.letters.subject_rules import select_rules_that_may_hold
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
@@ -44,6 +41,9 @@ from deadletters.models import (
     RecoveryStatus,
     RecoveryToken,
 )
+from deadletters.subjects import erased
+from deadletters.subjects.holds import IS_LEGALLY_HELD
+from deadletters.subjects.rules import select_rules_that_may_hold
 from queues.store.controls import database_now
 
 ACTOR = log.Actor(name="retention")

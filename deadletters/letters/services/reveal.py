@@ -14,12 +14,12 @@ from deadletters.audit.log import authorize_letter
 from deadletters.common.text import escape_controls, excerpt_ends, truncate
 from deadletters.core.exceptions import field_error
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.masked import MAX_FIELD_LENGTH, mask_letter, select_json
 from deadletters.letters.queries import versions
 from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter
 from deadletters.payloads.hexdump import hexdump
+from deadletters.payloads.letters import MAX_FIELD_LENGTH, mask_letter, select_json
 from queues.core.json_text import dump_json
 from queues.masking.text import mask_text
 

@@ -6,9 +6,9 @@ from uuid import UUID
 
 from django.db.models import F
 
-from deadletters.letters.masked import PARAMETERS, mask_column, select_json, select_payload
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
+from deadletters.payloads.letters import PARAMETERS, mask_column, select_json, select_payload
 from deadletters.payloads.masked import mask_payload
 from queues.core.sources import PERSPECTIVES
 from queues.masking.documents import MaskedJSON

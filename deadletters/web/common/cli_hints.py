@@ -11,9 +11,9 @@ from deadletters.filters import LetterFilter
 from deadletters.filters.base import ListFilter
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.letters.actions import ACTIONS, get_buttons
-from deadletters.letters.masked import MaskedLetter
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, RecoveryRun, RunState
+from deadletters.payloads.letters import MaskedLetter
 from deadletters.recovery.queries import runs
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.replay import PICKLE, is_task

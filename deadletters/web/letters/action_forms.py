@@ -21,10 +21,10 @@ from deadletters.core.fields import ReasonField
 from deadletters.errors.error_lines import get_error_line
 from deadletters.letters.actions import ACTIONS, Action
 from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.masked import mask_field, mask_letter
 from deadletters.letters.queries.detail import get_last_actor
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter
+from deadletters.payloads.letters import mask_field, mask_letter
 from deadletters.payloads.patches import set_arguments
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField
 from queues.masking.text import mask_text

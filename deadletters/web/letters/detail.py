@@ -25,12 +25,12 @@ from deadletters.filters import LetterFilter
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, Action, get_buttons
-from deadletters.letters.masked import MaskedLetter, mask_letter
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
 from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Occurrence
+from deadletters.payloads.letters import MaskedLetter, mask_letter
 from deadletters.recovery.queries.next_retry import get_next_retry
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission

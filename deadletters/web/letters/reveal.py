@@ -9,8 +9,8 @@ from django.views.decorators.http import require_http_methods
 
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.masked import mask_letter
 from deadletters.letters.queries.detail import get_occurrences
+from deadletters.payloads.letters import mask_letter
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params

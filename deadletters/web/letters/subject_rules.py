@@ -19,11 +19,11 @@ from deadletters.common.text import escape_controls
 from deadletters.core import permissions
 from deadletters.core.labels import display_name, source_label
 from deadletters.core.rights import get_allowed_sources
-from deadletters.letters import subject_rules
-from deadletters.letters.masked import with_contents
 from deadletters.models import DeadLetter, SubjectRule
 from deadletters.models.subjects import MAX_PATTERN_LENGTH, MAX_TYPE_LENGTH
-from deadletters.reports import subject_fields
+from deadletters.payloads.letters import with_contents
+from deadletters.subjects import fields as subject_fields
+from deadletters.subjects import rules as subject_rules
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.params import allow_params

@@ -20,7 +20,6 @@ from deadletters.filters.selection import Letters, Matching
 from deadletters.groups import rollup
 from deadletters.groups.merging import merge_groups, unmerge_group
 from deadletters.letters import search, services
-from deadletters.letters.queries.listing import get_subject_key
 from deadletters.letters.services import retention
 from deadletters.letters.store import move_manually
 from deadletters.models import (
@@ -44,6 +43,7 @@ from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.reports.saved_views import create_view
+from deadletters.subjects.queries import get_subject_key
 from queues import Subject, Terminal, attribute, handles, send
 from queues.models import (
     DeliveryLogEntry,

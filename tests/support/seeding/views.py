@@ -6,8 +6,8 @@ from django.db import connection
 
 from deadletters.core.db import fetch_all
 from deadletters.letters import search
-from deadletters.letters.masked import get_view_version
 from deadletters.models import LetterSearchEntry
+from deadletters.payloads.letters import get_view_version
 
 # Ordinary payloads follow the template in letters.sql, and have no `body`. The others are a few edge cases.
 LETTERS = """

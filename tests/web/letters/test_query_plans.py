@@ -9,11 +9,13 @@ from django.utils import timezone
 
 from deadletters.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.groups import rollup
-from deadletters.groups.queries import counts, recent
+from deadletters.groups.queries import recent
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LIST_FIELDS
 from deadletters.models import FailureGroup
-from deadletters.reports import subject_detail, subjects
+from deadletters.reports import subject_detail
+from deadletters.subjects import listing as subjects
+from deadletters.subjects.queries import count_by_subject, get_subject_key
 from tests.support.factories import NOON
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -116,7 +118,7 @@ def test_group_page_query_needs_no_sort(grouped):
         (lambda: subjects.get_page(SubjectFilter()), "deadletters_subjects_top"),
         (lambda: subjects.get_page(SubjectFilter(type="customer")), "deadletters_subjects_top_type"),
         (subjects.get_top_subjects_by_type, "deadletters_subjects_top_type"),
-        (lambda: counts.count_by_subject([listing.get_subject_key("customer", "7")]), "subject_counts_pkey"),
+        (lambda: count_by_subject([get_subject_key("customer", "7")]), "subject_counts_pkey"),
     ],
     ids=["letters of a group", "letters of a subject", "subjects", "subjects of a type", "types", "counts"],
 )

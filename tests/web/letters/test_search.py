@@ -16,10 +16,12 @@ from deadletters import tasks
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.filters import LetterFilter
 from deadletters.groups import refingerprint, rollup
-from deadletters.letters import masked, search
+from deadletters.letters import search
 from deadletters.letters.queries import listing, text_search
 from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSearchEntry
+from deadletters.payloads import letters as masked
 from deadletters.reports import export_letters
+from deadletters.subjects.queries import get_subject_key
 from queues import periodic
 from queues.masking.text import MASK
 from tests.support.api import APIClient
@@ -340,7 +342,7 @@ def test_cursor_does_not_show_a_plain_hash_of_a_subject(page):
     for number in range(26):
         create_letter(subjects=[("api_key", str(number))])
     refingerprint.update_groups()
-    keys = [str(listing.get_subject_key("api_key", str(number))) for number in range(26)]
+    keys = [str(get_subject_key("api_key", str(number))) for number in range(26)]
 
     for url in ("/subjects/?type=api_key&size=25", "/groups/?by=subject&size=25"):
         link = select_one(page.get(url), "a[rel=next]")["href"]

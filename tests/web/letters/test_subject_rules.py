@@ -15,7 +15,7 @@ from deadletters.erasure.services import erase_subject
 from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
 from deadletters.groups.queries.recent import get_recent_letters
-from deadletters.letters import search, subject_rules
+from deadletters.letters import search
 from deadletters.letters.services import purge_letters, retention
 from deadletters.models import (
     DeadLetter,
@@ -29,7 +29,8 @@ from deadletters.models import (
     SubjectScan,
 )
 from deadletters.reports.common_attributes import get_report
-from deadletters.reports.subject_fields import guess_subject_type
+from deadletters.subjects import rules as subject_rules
+from deadletters.subjects.fields import guess_subject_type
 from queues import periodic
 from tests.support.admin_rows import admin_url
 from tests.support.connectors import configure_memory_connector

@@ -19,15 +19,15 @@ from django.forms import model_to_dict
 from deadletters.audit import log as audit_log
 from deadletters.common.failures.failure import Subject
 from deadletters.conf import conf
-from deadletters.connectors.subjects import build_document, find_subjects
 from deadletters.core import permissions
 from deadletters.core.db import fetch_all
 from deadletters.core.timeouts import statement_timeout
-from deadletters.letters import erased
-from deadletters.letters.masked import mask_letter, read_letters
 from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterSearchEntry, SubjectRule, SubjectScan
 from deadletters.models.search import PENDING
 from deadletters.models.subjects import RULE_POSITION
+from deadletters.payloads.letters import mask_letter, read_letters
+from deadletters.subjects import erased
+from deadletters.subjects.expressions import build_document, find_subjects
 from queues.logs import get_logger
 
 log = get_logger(__name__)

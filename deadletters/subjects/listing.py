@@ -10,16 +10,15 @@ from dataclasses import dataclass, replace
 from typing import Any
 from uuid import UUID
 
-from django.db.models import TextField, UUIDField, Value
+from django.db.models import Max, Min, TextField, UUIDField, Value
 from django.db.models.functions import MD5, Cast, Concat, Left
 
 from deadletters.core.db import fetch_all
 from deadletters.core.digests import get_sort_salt
 from deadletters.filters import CountCursor, CursorPage, SubjectFilter
-from deadletters.groups.queries import counts
-from deadletters.letters import search
-from deadletters.letters.masked import get_view_version
 from deadletters.models import RecoveryStatus, SubjectCount
+from deadletters.payloads.letters import get_view_version
+from deadletters.subjects.queries import count_by_subject
 from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 20_000
@@ -159,8 +158,13 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
         next=cursor,
         truncated=bool(filters.q) and subjects[SCAN_LIMIT:].exists(),
         scan_limit=SCAN_LIMIT,
-        is_indexing=bool(filters.q) and search.has_stale_rows(SubjectCount),
+        is_indexing=bool(filters.q) and _has_unmasked_ids(),
     )
+
+
+def _has_unmasked_ids() -> bool:
+    versions = SubjectCount.objects.aggregate(Min("rules_version"), Max("rules_version"))
+    return any(version not in (None, get_view_version()) for version in versions.values())
 
 
 def _split_search(filters: SubjectFilter) -> SubjectFilter:
@@ -185,7 +189,7 @@ def _find_exact(filters: SubjectFilter) -> list[tuple[Any, ...]]:
 
 def _build_rows(subjects: Sequence[tuple[Any, ...]]) -> Sequence[SubjectRow]:
     """Add exact counts to tuples that start with a subject's key, type and ID."""
-    by_key = counts.count_by_subject(key for key, *_ in subjects)
+    by_key = count_by_subject(key for key, *_ in subjects)
     return [
         SubjectRow(key=key, type=subject_type, id=subject_id, by_status=by_key.get(key, {}))
         for key, subject_type, subject_id, *_ in subjects

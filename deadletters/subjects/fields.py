@@ -9,13 +9,13 @@ from itertools import islice
 from typing import Any
 from uuid import UUID
 
-from deadletters.connectors.subjects import find_subjects, is_id
-from deadletters.letters import erased
-from deadletters.letters.masked import read_letters
-from deadletters.letters.subject_rules import read_document
 from deadletters.models import DeadLetter, SubjectRule
 from deadletters.models.subjects import MAX_EXPRESSION_LENGTH
 from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
+from deadletters.payloads.letters import read_letters
+from deadletters.subjects import erased
+from deadletters.subjects.expressions import find_subjects, is_id
+from deadletters.subjects.rules import read_document
 from queues.masking.text import mask_text
 
 SAMPLE_SIZE = 100
