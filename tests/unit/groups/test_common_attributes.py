@@ -10,12 +10,12 @@ from deadletters.reports.common_attributes import CommonAttribute, compare
 from queues.masking.documents import mask_json
 
 
-def extract_attributes(payload, headers):
+def read_attributes(payload, headers):
     return extract_attributes(mask_json(payload), mask_json(f'{{"headers": {headers}}}'))
 
 
 def get_values(payload, headers="{}"):
-    return {attribute for attribute in extract_attributes(payload, headers) if "=" in attribute}
+    return {attribute for attribute in read_attributes(payload, headers) if "=" in attribute}
 
 
 def create_messages(random, count, **fields):
@@ -53,7 +53,7 @@ def test_nested_values_are_flattened():
     ],
 )
 def test_masked_values_are_omitted(value):
-    attributes = " ".join(extract_attributes(json.dumps(value), json.dumps(value)))
+    attributes = " ".join(read_attributes(json.dumps(value), json.dumps(value)))
 
     assert "hunter2" not in attributes
     assert "•" not in attributes
@@ -62,7 +62,7 @@ def test_masked_values_are_omitted(value):
 
 @pytest.mark.parametrize("payload", [f'"{"x" * MAX_JSON_LENGTH}"', "[" * 2_000 + "]" * 2_000], ids=["long", "deep"])
 def test_oversized_message_is_skipped(payload):
-    assert extract_attributes(payload, "{}") == {"header"}
+    assert read_attributes(payload, "{}") == {"header"}
 
 
 def test_p_value_matches_the_lady_tasting_tea():
@@ -105,14 +105,14 @@ def test_content_outranks_a_build_that_differs_as_much():
 
 
 def test_missing_field_is_a_finding_within_one_type():
-    sample, baseline = [extract_attributes("{}", "{}")] * 20, [extract_attributes('{"a": {"b": 1}}', "{}")] * 20
+    sample, baseline = [read_attributes("{}", "{}")] * 20, [extract_attributes('{"a": {"b": 1}}', "{}")] * 20
 
     assert compare(sample, baseline, is_same_type=True)[0][0].attribute == "!payload.a"
     assert compare(sample, baseline, is_same_type=False) == ([], [])
 
 
 def test_field_that_other_types_lack_is_shared_but_not_a_finding():
-    sample, baseline = [extract_attributes('{"a": 1}', "{}")] * 20, [extract_attributes('{"b": 1}', "{}")] * 20
+    sample, baseline = [read_attributes('{"a": 1}', "{}")] * 20, [extract_attributes('{"b": 1}', "{}")] * 20
 
     findings, shared = compare(sample, baseline, is_same_type=False)
 
