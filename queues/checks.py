@@ -9,6 +9,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.core.checks import CheckMessage, register
+from django.core.management import CommandError
 from django.db import DEFAULT_DB_ALIAS, connection, router
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.models import Model
@@ -17,7 +18,7 @@ from psycopg import IsolationLevel
 
 from queues.conf import UNVERSIONED, conf, dead_letter_store
 from queues.definitions import get_app_labels
-from queues.migrating import describe_drift
+from queues.migrating import describe_drift, reject_old_database
 from queues.routers import APP_LABELS
 from queues.schedule import get_entries
 from queues.store import partitions
@@ -107,9 +108,13 @@ def check_database_version(*, databases: Sequence[str] | None = None, **_: Any) 
 
 @register(checks.Tags.database)
 def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
-    """Check that the database matches the code. These are warnings, because an error would prevent `migrate`."""
+    """Check that the database matches the code. What `migrate` can fix is a warning, as an error would stop it."""
     if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
         return []
+    try:
+        reject_old_database()
+    except CommandError as exc:
+        return [checks.Error(str(exc), hint="See docs/upgrading.md.", id="queues.E007")]
     applied = MigrationRecorder(connection).applied_migrations()
     if not {app_label for app_label, _name in applied}.issuperset(get_app_labels()):
         return []  # The first `migrate`, a removal, or tests that skip migrations.

@@ -11,7 +11,6 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
-from pathlib import Path
 from typing import NamedTuple
 
 from django.apps import apps
@@ -19,8 +18,6 @@ from django.db import ProgrammingError, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 from psycopg import errors
-
-from queues.sql import WORK_TABLES, render_sql
 
 _STATEMENT = re.compile(
     r"CREATE (?P<kind>FUNCTION|VIEW|TRIGGER) (?P<name>\w+)(?P<header>[^;]*?)(?:\sAS \$\$(?P<body>.*)\$\$)?;", re.DOTALL
@@ -217,17 +214,10 @@ def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -
     objects, owned = _list_installed(cursor, schema), []
     for label in app_labels:
         commented = [installed for installed in objects if installed.comment.startswith(f"{_COMMENT_PREFIX} {label}")]
-        # A manual change, a restore without comments or an early version leaves only the name to go by.
+        # A manual change or a restore without comments leaves only the name to go by.
         names = {definition.name for definition in _load(schema, [label])} - {item.name for item in commented}
-        if not commented:
-            names |= _read_early_names(label)
         owned += commented + [installed for installed in objects if installed.name in names]
     return owned
-
-
-def _read_early_names(app_label: str) -> set[str]:
-    text = Path(apps.get_app_config(app_label).path, "sql", "uncommented.txt").read_text(encoding="utf-8")
-    return {name for table in WORK_TABLES.values() for name in re.sub("#.*", "", render_sql(text, table)).split()}
 
 
 def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[Installed]:

@@ -1,9 +1,10 @@
-"""Extend `migrate`: reject conflicting tables, bound lock waits, explain failures and install the SQL definitions."""
+"""Extend `migrate`: reject unusable databases, bound lock waits, explain failures and install the SQL definitions."""
 
 import pkgutil
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -18,8 +19,8 @@ from django.dispatch import Signal
 from psycopg import errors
 
 from queues import definitions, schedule
+from queues.routers import APP_LABELS
 
-LEGACY_MIGRATION = ("queues", "0001_tables")
 LOCK_TIMEOUT_SECONDS = 5
 DEPENDENTS_ADVICE = "Save the definitions of these objects of yours, and drop them"
 
@@ -33,19 +34,13 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
     Operations are added to the plan, as django.contrib.contenttypes does, so generated migrations need no edits.
 
     Raises:
-        CommandError: The database has the schema of the first development version, or conflicting tables.
+        CommandError: The database is older than version 0.1.0, or has conflicting tables.
     """
     connection = connections[using]
+    reject_old_database(using)
     if connection.vendor != "postgresql":
         return
-    applied = set(MigrationRecorder(connection).applied_migrations())
-    if LEGACY_MIGRATION in applied:
-        raise CommandError(
-            f"Database {connection.settings_dict['NAME']!r} was created by an earlier development version of "
-            "Deadletters and cannot be upgraded. Nothing was changed. Use a new database, or use the earlier version "
-            "to drain the queues, export the dead letters and run `manage.py migrate deadletters zero` and "
-            "`manage.py migrate queues zero`, which delete the old tables. Then migrate again."
-        )
+    applied = _list_applied(using)
     labels = [label for label in definitions.get_app_labels() if router.allow_migrate(using, label)]
     ours = [(migration, is_backwards) for migration, is_backwards in plan if migration.app_label in labels]
     forwards = [migration for migration, is_backwards in ours if not is_backwards]
@@ -66,6 +61,18 @@ def before_migrate(using: str, plan: Sequence[tuple[Migration, bool]], **_: Any)
             _plan_removal(connection, [other for other in backwards if other.app_label == migration.app_label])
     for migration, _is_backwards in ours:
         guard(migration)
+
+
+def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
+    """Raise `CommandError` if one of our apps has been migrated, but not as far as version 0.1.0."""
+    applied = _list_applied(using)
+    started = {app_label for app_label, _name in applied}
+    if any(baseline[0] in started and baseline not in applied for baseline in _load_baselines()):
+        raise CommandError(
+            f"Database '{connections[using].settings_dict['NAME']}' is older than Deadletters 0.1.0. Nothing was "
+            "changed. Upgrade through commit 10e71619: install that commit, follow its upgrade notes and run "
+            "`migrate`. Then install this version and migrate again."
+        )
 
 
 def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str) -> None:
@@ -179,7 +186,7 @@ def update_definitions(using: str) -> None:
     connection = connections[using]
     if connection.vendor != "postgresql":
         return
-    migrated = _get_migrated_apps(using, MigrationRecorder(connection).applied_migrations())
+    migrated = _get_migrated_apps(using, _list_applied(using))
     if migrated:
         with transaction.atomic(using=using), _with_lock_timeout_and_advice(connection, "Replacing the SQL functions"):
             definitions.install(connection, migrated)
@@ -188,7 +195,7 @@ def update_definitions(using: str) -> None:
 def describe_drift() -> str | None:
     """Return how the default database differs from the one that `migrate` would create, or None if it does not."""
     connection, labels = connections[DEFAULT_DB_ALIAS], definitions.get_app_labels()
-    applied = {key for key in MigrationRecorder(connection).applied_migrations() if key[0] in labels}
+    applied = {key for key in _list_applied(DEFAULT_DB_ALIAS) if key[0] in labels}
     known = {key for label in labels for key in _list_migrations(label)}
     if unknown := applied - known:
         return f"It was migrated by another version: {_join(map('.'.join, unknown))}"
@@ -221,7 +228,7 @@ def is_migrated(app_label: str, using: str) -> bool:
     return (
         using == DEFAULT_DB_ALIAS
         and connection.vendor == "postgresql"
-        and app_label in _get_migrated_apps(using, MigrationRecorder(connection).applied_migrations())
+        and app_label in _get_migrated_apps(using, _list_applied(using))
     )
 
 
@@ -242,6 +249,26 @@ def _get_migrated_apps(using: str, applied: Collection[tuple[str, str]]) -> list
             break  # The later apps depend on this one.
         migrated.append(label)
     return migrated
+
+
+def _list_applied(using: str) -> set[tuple[str, str]]:
+    """Return the applied migrations, with each squashed one in place of those that it replaces."""
+    applied = set(MigrationRecorder(connections[using]).applied_migrations())
+    for baseline, replaced in _load_baselines().items():
+        if replaced <= applied:
+            applied = (applied - replaced) | {baseline}
+    return applied
+
+
+def _load_baselines() -> dict[tuple[str, str], set[tuple[str, str]]]:
+    """Map the squashed migration of each of our apps to the migrations of version 0.1.0 that it replaces."""
+    return {
+        (app_label, name): set(import_module(f"{app.name}.migrations.{name}").Migration.replaces)
+        for app in apps.get_app_configs()
+        if app.name.partition(".")[0] in APP_LABELS
+        for app_label, name in _list_migrations(app.label)
+        if name.startswith("0001_squashed")
+    }
 
 
 def _list_migrations(app_label: str) -> set[tuple[str, str]]:

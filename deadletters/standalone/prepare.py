@@ -31,7 +31,7 @@ from deadletters.standalone.embedded.paths import write_private
 from deadletters.standalone.environment import use_settings
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
-from queues.migrating import guard
+from queues.migrating import guard, reject_old_database
 
 ADMIN_USERNAME = "admin"
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
@@ -77,6 +77,7 @@ def migrate() -> None:
     pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
     try:
         with _migration_lock():
+            reject_old_database()  # The checks would bury this error among their warnings.
             call_command("migrate", interactive=False, skip_checks=False)
     except CommandError as exc:
         raise StartupError(str(exc)) from exc

@@ -18,7 +18,7 @@ from deadletters.standalone.embedded.logs import rotate, tail
 from deadletters.standalone.embedded.paths import DataPaths, data_dir, ensure_private_dir, make_data_dir
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.supervisor import CHECK_INTERVAL_SECONDS, Child, Supervisor
-from deadletters.standalone.embedded.urls import DATABASE, LEGACY_DATABASE, secret_key
+from deadletters.standalone.embedded.urls import secret_key
 from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url, is_demo_enabled
 from deadletters.standalone.prepare import ADMIN_USERNAME
 
@@ -46,11 +46,6 @@ def run() -> int:
             services.start()
             for server in services.servers():
                 _print(f"Using {server.program}.")
-            if services.postgres and services.postgres.has_legacy_database():
-                _print(
-                    f"The embedded database {LEGACY_DATABASE!r} is from an earlier development version and cannot be "
-                    f"upgraded. It has been left untouched; this version uses {DATABASE!r} instead."
-                )
             password = _prepare(paths, environment) or "changed by you"
             supervisor.children = _build_children(paths, environment, demo=demo)
             _start(supervisor, paths, local_address, port)

@@ -57,7 +57,7 @@ def test_database_objects_are_namespaced():
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("target", ["zero", "0001_initial"])
+@pytest.mark.parametrize("target", ["zero", "0001_squashed"])
 @pytest.mark.slow
 def test_migrations_are_reversible(target):
     before = get_object_names()
@@ -75,15 +75,27 @@ def test_migrations_are_reversible(target):
 
 
 @pytest.mark.django_db
-def test_migrate_rejects_legacy_database_before_any_change():
-    call_command("migrate", "sessions", "zero", verbosity=0)  # A host project's pending migration.
+@pytest.mark.parametrize(
+    ("app_label", "names"),
+    [
+        ("queues", ["0001_tables"]),
+        ("queues", ["0001_initial", "0002_functions"]),
+        ("deadletters", ["0001_initial"]),
+        ("deadletters_accounts", ["0001_initial"]),
+    ],
+)
+def test_database_older_than_the_baseline_is_refused_before_any_change(app_label, names):
     recorder = MigrationRecorder(connection)
-    recorder.migration_qs.filter(app__in=["queues", "deadletters"]).delete()
-    recorder.record_applied("queues", "0001_tables")
+    # Sessions stand for a host project's pending migration.
+    recorder.migration_qs.filter(app__in=[app_label, "deadletters", "sessions"]).delete()
+    for name in names:
+        recorder.record_applied(app_label, name)
     before = set(recorder.applied_migrations())
 
-    with pytest.raises(CommandError, match=connection.settings_dict["NAME"]):
-        call_command("migrate", verbosity=0)
+    with pytest.raises(CommandError, match="10e71619"):
+        call_command("migrate", skip_checks=True, verbosity=0)
+    with pytest.raises(CommandError, match=r"queues\.E007.*10e71619"):
+        call_command("check", databases=["default"], tags=["database"])
 
     assert set(recorder.applied_migrations()) == before
 

@@ -21,7 +21,7 @@ from deadletters.standalone.embedded.binaries import POSTGRES, Program, find_pro
 from deadletters.standalone.embedded.exceptions import StartupError, path_error
 from deadletters.standalone.embedded.logs import server_error, tail
 from deadletters.standalone.embedded.paths import DataPaths, ensure_private_dir, get_or_create_secret
-from deadletters.standalone.embedded.urls import DATABASE, LEGACY_DATABASE, ROLE, database_password, database_url
+from deadletters.standalone.embedded.urls import DATABASE, ROLE, database_password, database_url
 
 SUPERUSER = "postgres"
 START_TIMEOUT_SECONDS = 60.0
@@ -86,12 +86,6 @@ class Postgres:
         if self.process is not None:
             processes.stop(self.process, STOP_SIGNALS)
             self.process = None
-
-    def has_legacy_database(self) -> bool:
-        """Return True if the cluster contains the database of an earlier development version."""
-        with psycopg.connect(database_url(self.paths.data), connect_timeout=5) as connection:
-            cursor = connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [LEGACY_DATABASE])
-            return cursor.fetchone() is not None
 
     def _clean_up_previous_server(self) -> None:
         """Stop an orphaned server and remove its pid file and sockets.

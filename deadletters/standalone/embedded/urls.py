@@ -10,8 +10,6 @@ from deadletters.standalone.embedded.paths import DataPaths, get_or_create_secre
 
 ROLE = "deadletters"
 DATABASE = "deadletters_v2"
-LEGACY_DATABASE = "deadletters"
-"""Used by earlier development versions. Its schema cannot be upgraded, so it is left untouched."""
 
 
 def secret_key(data: Path) -> str:

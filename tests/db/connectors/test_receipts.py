@@ -5,7 +5,6 @@ from itertools import permutations
 from uuid import uuid4
 
 import pytest
-from django.core.management import call_command
 from django.db import connection
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
@@ -384,28 +383,6 @@ def test_receipts_of_a_batch_take_a_constant_number_of_queries(worker, operator)
 
     assert counts[0] == counts[1]
     assert item_counts(run_id) == {"recovered": 12}
-
-
-@pytest.mark.slow
-@pytest.mark.django_db(transaction=True)
-def test_upgrade_sends_queued_recoveries_and_warns_about_sent_ones(worker, operator):
-    sent, queued = recover_and_drain(worker.add(), operator), worker.add()
-    done = recover_and_drain(worker.add(), operator)
-    confirm_recovery(worker.redelivered[1].token)
-    worker.fail_again(worker.redelivered.pop())
-    services.recover(dead_letter_id=queued.pk, user=operator)
-
-    try:
-        call_command("migrate", "deadletters", "0007", verbosity=0)
-    finally:
-        call_command("migrate", verbosity=0)
-    drain("wh_outbox")
-
-    old_token, new_token = (message.token for message in worker.redelivered)
-    assert (confirm_recovery(old_token), confirm_recovery(new_token)) == (None, queued.pk)
-    DeadLetter.objects.update(redelivered_at=Now() - timedelta(days=1))
-    timeouts.sweep()
-    assert len(sent.get_warnings()) == len(done.get_warnings()) == 1
 
 
 def test_redeliveries_of_a_batch_take_a_constant_number_of_queries(worker, operator):

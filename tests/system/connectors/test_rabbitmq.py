@@ -5,7 +5,6 @@ import os
 from contextlib import closing, contextmanager
 from functools import reduce
 from hashlib import md5
-from importlib import import_module
 from uuid import uuid4
 
 import pytest
@@ -318,21 +317,6 @@ def test_configured_destination_that_contradicts_the_broker_gets_a_warning(broke
     fail(broker)
 
     assert broker.work in get_warnings(import_letter(broker))[0]
-
-
-def test_letter_of_an_earlier_version_gets_a_warning_and_keeps_its_routing_key(broker, lea):
-    exchange = broker.exchange("dlx", "direct")
-    broker.queue("dlq", (exchange, KEY))
-    broker.publish(declare_shop(broker, dead_letter_exchange=exchange), KEY)
-    broker.reject(broker.work)
-    letter = import_letter(broker)
-    with connection.cursor() as cursor:
-        cursor.execute("UPDATE wh_dead_letters SET metadata = metadata #- '{properties,routing_keys}'")
-        cursor.execute(import_module("deadletters.migrations.0009_warn_about_rabbitmq_routes").WARN_SQL)
-    letter.refresh_from_db()
-
-    assert get_warnings(letter)
-    assert_fails_again(broker, lea, letter, lambda: broker.reject(broker.work))
 
 
 # Content

@@ -215,21 +215,17 @@ def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path
 
 
 @pytest.mark.slow
-def test_run_starts_and_preserves_legacy_database(start: Starter) -> None:
-    def psql(*commands: str) -> str:
-        options = [f"--command={command}" for command in commands]
-        return read_output(start("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" "$@"', "psql", *options))
+def test_run_refuses_a_database_older_than_the_baseline(start: Starter) -> None:
+    def psql(command: str) -> str:
+        return read_output(start("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" -c "$0"', command))
 
-    psql("CREATE DATABASE deadletters", r"\connect deadletters", "CREATE TABLE wh_inbox AS SELECT 42")
+    psql("CREATE TABLE django_migrations (id, app, name, applied) AS VALUES (1, 'queues', '0001_initial', now())")
 
     process = start("run", DEADLETTERS_DEMO="off")
-    assert "'deadletters'" in next(line for line in process.stdout if not line.startswith("Using "))
-    url, _, user, password = wait_for_banner(process).groups()
-    assert can_sign_in(url, user, password)
-    process.terminate()
-    read_output(process)
 
-    assert psql(r"\connect deadletters", "TABLE wh_inbox") == "42\n"
+    assert read_output(process).count("10e71619") == 1
+    assert process.returncode == 1
+    assert psql("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == "django_migrations\n"
 
 
 def can_sign_in(url: str, user: str, password: str) -> bool:

@@ -1,14 +1,11 @@
 """A required second factor, idle sessions, and what a change of the second factor does to other sessions."""
 
 from datetime import timedelta
-from importlib import import_module
-from types import SimpleNamespace
 
 import pytest
 import time_machine
 from allauth.mfa.models import Authenticator
 from allauth.mfa.recovery_codes.internal.auth import RecoveryCodes
-from django.apps import apps
 from django.contrib.auth import get_user
 from django.db import connection
 from django.test import Client
@@ -17,7 +14,6 @@ from django.utils import timezone
 
 from deadletters.audit.log import MAX_DENIALS
 from deadletters.models import OperatorAction
-from deadletters.standalone.accounts.models import FactorVersion
 from deadletters.standalone.config_file import get_sign_in_rules
 from tests.support.access_table import ACCESS_RULES
 from tests.support.api import APIClient
@@ -99,17 +95,6 @@ def test_using_a_code_ends_no_session(client, signed_in, operator):
     assert log_in(client) or submit_code(client, code)
     assert has_access(client)
     assert has_access(other)
-
-
-def test_upgrade_ends_the_sessions_that_may_lack_the_second_factor(page, signed_in, operator, viewer):
-    enable_totp(operator)
-    FactorVersion.objects.all().delete()
-    bystander = signed_in(viewer)
-
-    migration = import_module("deadletters.standalone.accounts.migrations.0002_factor_version")
-    migration.end_sessions(apps, SimpleNamespace(connection=connection))
-
-    assert (has_access(page), has_access(bystander)) == (False, True)
 
 
 def test_password_alone_neither_reads_nor_changes_the_factors(signed_in, operator):

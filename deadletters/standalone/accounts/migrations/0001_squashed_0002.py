@@ -1,23 +1,22 @@
-"""Count the changes to each user's second factors."""
+"""Create the tables of version 0.1.0. The cache table holds the sign-in throttling counters."""
 
 import django.db.models.deletion
 from django.conf import settings
+from django.core.management import call_command
 from django.db import migrations, models
 
 
-def end_sessions(apps, schema_editor):
-    """End the sessions of the users who have a second factor, since some may have begun without it."""
-    version_model, using = apps.get_model("deadletters_accounts", "FactorVersion"), schema_editor.connection.alias
-    user_ids = apps.get_model("mfa", "Authenticator").objects.using(using).values_list("user_id", flat=True)
-    version_model.objects.using(using).bulk_create(version_model(user_id=pk, number=1) for pk in set(user_ids))
+def create_cache_table(_apps, schema_editor):
+    call_command("createcachetable", database=schema_editor.connection.alias)
 
 
 class Migration(migrations.Migration):
-    dependencies = [
-        ("deadletters_accounts", "0001_initial"),
-        ("mfa", "0001_initial"),
-        migrations.swappable_dependency(settings.AUTH_USER_MODEL),
-    ]
+    # Keep this list: it identifies a database of version 0.1.0.
+    replaces = [("deadletters_accounts", "0001_initial"), ("deadletters_accounts", "0002_factor_version")]
+
+    initial = True
+
+    dependencies = [migrations.swappable_dependency(settings.AUTH_USER_MODEL)]
 
     operations = [
         migrations.CreateModel(
@@ -38,5 +37,5 @@ class Migration(migrations.Migration):
             ],
             options={"db_table": "account_factor_versions", "default_permissions": ()},
         ),
-        migrations.RunPython(end_sessions, migrations.RunPython.noop),
+        migrations.RunPython(create_cache_table, migrations.RunPython.noop),
     ]
