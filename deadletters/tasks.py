@@ -92,7 +92,7 @@ def _list_imports() -> list[periodic.Work]:
         Work(
             name=f"import {name}",
             function=partial(import_letters, connector),
-            seconds=SPOOL_INTERVAL_SECONDS if connector.runs_in_consumers else IMPORT_INTERVAL_SECONDS,
+            seconds=SPOOL_INTERVAL_SECONDS if connector.kind.is_worker else IMPORT_INTERVAL_SECONDS,
         )
         for name, connector in connectors.items()
         if connector.polls

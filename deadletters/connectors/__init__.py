@@ -8,6 +8,16 @@ from deadletters.connectors.base import (
     ImportedMessage,
     Receipt,
     Redelivery,
+    SourceKind,
 )
 
-__all__ = ["TOKEN_HEADER", "Batch", "Connector", "ConnectorError", "ImportedMessage", "Receipt", "Redelivery"]
+__all__ = [
+    "TOKEN_HEADER",
+    "Batch",
+    "Connector",
+    "ConnectorError",
+    "ImportedMessage",
+    "Receipt",
+    "Redelivery",
+    "SourceKind",
+]

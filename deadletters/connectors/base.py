@@ -3,6 +3,8 @@
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from enum import Enum, auto
+from functools import cached_property
 from typing import Any, ClassVar
 
 from deadletters.common.failures.failure import Failure
@@ -10,7 +12,16 @@ from deadletters.common.redelivery import Redelivery
 from deadletters.common.tokens import TOKEN_HEADER
 from queues.core.outcomes import FailureReason
 
-__all__ = ["TOKEN_HEADER", "Batch", "Connector", "ConnectorError", "ImportedMessage", "Receipt", "Redelivery"]
+__all__ = [
+    "TOKEN_HEADER",
+    "Batch",
+    "Connector",
+    "ConnectorError",
+    "ImportedMessage",
+    "Receipt",
+    "Redelivery",
+    "SourceKind",
+]
 
 
 class ConnectorError(Exception):
@@ -51,7 +62,6 @@ class ImportedMessage:
         imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
         label: Replaces `Connector.label`, if the connector has messages of several systems.
         warnings: Sentences that an operator should read before recovering the letter.
-        variables: Extra names for subject rules. They are not stored.
     """
 
     body: bytes
@@ -78,7 +88,6 @@ class ImportedMessage:
     imported_from: str = ""
     label: str = ""
     warnings: Sequence[str] = ()
-    variables: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -126,6 +135,38 @@ class Batch:
     is_incomplete: bool = False
 
 
+class SourceKind(Enum):
+    """Where a connector's failures come from, which decides the letters that they can change.
+
+    A broker and a worker can see the same message, so one may have to update the other's letter. A report or a file
+    can say whatever its author likes, so it changes only the letters of its own source.
+
+    Attributes:
+        BROKER: A dead-letter queue. It can change the letters of the outbox and of both kinds of worker.
+        WORKER: The consumers themselves, with access to the database. They can change the letters of brokers.
+        REMOTE_WORKER: Consumers that send reports.
+        REPORTER: Any other program or file.
+        BROKER_FILE: A file of a broker's messages, from a user whose permissions are limited to some sources.
+    """
+
+    BROKER = auto()
+    WORKER = auto()
+    REMOTE_WORKER = auto()
+    REPORTER = auto()
+    BROKER_FILE = auto()
+
+    @property
+    def is_worker(self) -> bool:
+        return self in (SourceKind.WORKER, SourceKind.REMOTE_WORKER)
+
+    @property
+    def is_trusted(self) -> bool:
+        return self in (SourceKind.BROKER, SourceKind.WORKER)
+
+    def without_trust(self) -> "SourceKind":
+        return {SourceKind.BROKER: SourceKind.BROKER_FILE, SourceKind.WORKER: SourceKind.REMOTE_WORKER}.get(self, self)
+
+
 class Connector:
     """The base class of connectors. A subclass takes its OPTIONS as keyword arguments.
 
@@ -135,13 +176,9 @@ class Connector:
     Attributes:
         name: The key in the CONNECTORS setting. It is the source of the connector's letters.
         label: The name of the other system, for display.
-        polls: Whether the periodic task and `dead_letters import` call `fetch`. Only messages that are fetched can
-            belong to a letter of another source.
-        is_confined: Whether even its fetched messages never belong to a letter of another source.
+        polls: Whether the periodic task and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
-        runs_in_consumers: Whether failures and receipts come from the consumers themselves, and not from a broker.
-            One message can be seen by both kinds of connector, so each kind accepts the tokens of the other.
         supports_edits: Whether `redeliver` can send an edited body.
         carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
             enough to prove that the recovery has failed.
@@ -151,15 +188,18 @@ class Connector:
 
     label: ClassVar[str] = ""
     polls: bool = True
-    is_confined: bool = False
     imports_exclusively: ClassVar[bool] = True
-    runs_in_consumers: ClassVar[bool] = False
     supports_edits: ClassVar[bool] = True
     carries_tokens: ClassVar[bool] = True
     sends_receipts: bool = False
 
     def __init__(self, name: str) -> None:
         self.name = name
+
+    @cached_property
+    def kind(self) -> SourceKind:
+        """The kind of source. Set it as a class attribute. The default is `BROKER`, or `REPORTER` without `polls`."""
+        return SourceKind.BROKER if self.polls else SourceKind.REPORTER
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
         """Yield batches of failed messages, and return when there are no more. Do not wait for new ones.

@@ -24,7 +24,15 @@ from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Statu
 from deadletters.client.spool import Record, wrap_damaged
 from deadletters.common import typed_json
 from deadletters.common.exceptions import Unpublishable
-from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Redelivery
+from deadletters.connectors.base import (
+    Batch,
+    Connector,
+    ConnectorError,
+    ImportedMessage,
+    Receipt,
+    Redelivery,
+    SourceKind,
+)
 from deadletters.connectors.heartbeats import save_heartbeat
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.records import parse_record
@@ -44,9 +52,9 @@ class CeleryConnector(Connector):
     """
 
     label = "Celery"
+    kind = SourceKind.WORKER
     sends_receipts = True
     imports_exclusively = False  # Each host has its own spool.
-    runs_in_consumers = True
 
     def __init__(self, name: str, *, spool_dir: str | Path | None = None, **options: Any) -> None:
         super().__init__(name)

@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.connectors.importing.records import MAX_WARNINGS
-from deadletters.connectors.importing.storage import MAX_BUILD_LENGTH
+from deadletters.connectors.importing.rows import MAX_BUILD_LENGTH
 from deadletters.models import SourceWorker
 from deadletters.models.sources import IS_LIVE, WORKER_TIMEOUT
 from queues.masking.text import mask_and_truncate, mask_tokens

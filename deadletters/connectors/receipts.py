@@ -9,7 +9,7 @@ from uuid import UUID
 from django.db import transaction
 
 from deadletters.common.tokens import parse_token
-from deadletters.connectors.base import Connector, Receipt
+from deadletters.connectors.base import Connector, Receipt, SourceKind
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
@@ -56,12 +56,10 @@ class IssuedToken(NamedTuple):
         """Return True if the connector can see what becomes of this letter's message."""
         if self.source == connector.name:
             return True
-        if connector.is_confined or not connector.polls:  # A report says whatever its author likes.
-            return False
         if self.source == OUTBOX or self.is_remote:
-            return not connector.runs_in_consumers
+            return connector.kind is SourceKind.BROKER
         owner = get_connectors().get(self.source)
-        return owner is not None and owner.polls and owner.runs_in_consumers != connector.runs_in_consumers
+        return owner is not None and {owner.kind, connector.kind} == {SourceKind.BROKER, SourceKind.WORKER}
 
     def has_succeeded_after(self, failed_at: datetime | None) -> bool:
         """Return True if a receipt has overtaken a failure. RabbitMQ repeats the time of the first failure."""

@@ -63,6 +63,8 @@ def _create_connector(name: str, config: Any) -> Connector:
         raise ImproperlyConfigured(f"{setting}: {mask_text(str(error))}") from error
     if not isinstance(connector, Connector):
         raise ImproperlyConfigured(f"{setting}: BACKEND must be a subclass of deadletters.connectors.Connector.")
+    if getattr(connector, "runs_in_consumers", False) or getattr(connector, "is_confined", False):
+        raise ImproperlyConfigured(f"{setting}: replace the BACKEND's runs_in_consumers and is_confined with its kind.")
     connector.sends_receipts = config.get("RECEIPTS", connector.sends_receipts)
     return connector
 

@@ -82,7 +82,7 @@ END $$;
 -- A reopened letter keeps its body. With keeps_message, it also keeps its original headers and destination.
 -- It keeps its warnings, because most of them stay true, and adds those of the new failure.
 --
--- p_messages: array of objects, at most one per letter, built by connectors/importing/storage.py. token_id and token_cycle are set
+-- p_messages: array of objects, at most one per letter, built by connectors/importing/rows.py. token_id and token_cycle are set
 --     if the letter was matched by a token. ends_recovery: the failure is proof that a recovery has failed, namely that
 --     of token_id or, without one, the latest. For item_id and recovered_number, see deadletters_record_failures.
 -- p_bodies: the bytes of each message, in the same order.

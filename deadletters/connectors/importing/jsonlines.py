@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import IO
 
 from deadletters.common.text import excerpt
-from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage
+from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, SourceKind
 from deadletters.connectors.importing.records import MESSAGE_FIELDS, read_fields, read_message
 from deadletters.core.lines import UnreadableFile, read_lines
 from queues.conf import conf
@@ -25,6 +25,7 @@ class FileSource(Connector):
     """The source of letters that are imported from a file without naming a connector. It cannot redeliver them."""
 
     label = "File"
+    kind = SourceKind.REPORTER
     polls = False
 
 

@@ -54,7 +54,7 @@ def report_receipt(*, user: Any, token: str) -> UUID | None:
         raise field_error("token", _("is not a recovery token"))
     issued = find_tokens([token]).get(secret)
     connector = get_connectors().get(issued.source) if issued else None
-    if issued is None or issued.is_remote or (connector and connector.runs_in_consumers):
+    if issued is None or issued.is_remote or (connector and connector.kind.is_worker):
         raise DeadLetter.DoesNotExist
     actor = log.authorize(user, permissions.REPORT, sources=[issued.source])
     letter = DeadLetter.objects.locked().only("pk").get(pk=issued.dead_letter_id)

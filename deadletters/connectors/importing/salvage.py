@@ -44,7 +44,7 @@ def _split(message: ImportedMessage, problem: str) -> Iterator[ImportedMessage]:
     """Yield messages whose bodies, joined, are a line of JSON with the message's other fields, and then its body."""
     values = {field.name: getattr(message, field.name) for field in fields(message)}
     body = values.pop("body")
-    values |= {"token": None, "variables": None, "decoded": None, "failure": getattr(message.failure, "text", None)}
+    values |= {"token": None, "decoded": None, "failure": getattr(message.failure, "text", None)}
     content = mask_tokens(json.dumps(typed_json.encode(values))).encode() + b"\n"
     content += body if isinstance(body, bytes) else ascii(body).encode()
     starts = range(0, len(content), PART_BYTES)

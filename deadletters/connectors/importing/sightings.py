@@ -5,42 +5,59 @@ first, and either can be the only one. A letter therefore remembers the sighting
 yet, in `origin["sightings"]`.
 """
 
-from collections.abc import Mapping
+import json
+from enum import StrEnum
 from hashlib import sha256
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 from uuid import UUID
 
-WORKER, BROKER = "worker", "broker"
 MAX_REMEMBERED = 20
+
+
+class Side(StrEnum):
+    """Where a failure was seen. A broker's message has a side only if it is a Celery task."""
+
+    WORKER = "worker"
+    BROKER = "broker"
+
+
+class Sighting(NamedTuple):
+    side: Side
+    token_hash: str | None
+    occurrence_number: int
 
 
 class Sightings(NamedTuple):
     """The failures of one task letter.
 
     Attributes:
-        unpaired: [side, hash of the token, occurrence number] for each failure that only one side has reported.
+        unpaired: The failures that only one side has reported.
         paired: The import keys of reports that completed a pair. They have no occurrence of their own.
     """
 
-    unpaired: list[list[Any]]
-    paired: list[str]
+    unpaired: tuple[Sighting, ...] = ()
+    paired: tuple[UUID, ...] = ()
 
     @classmethod
-    def load(cls, stored: Mapping[str, Any] | None, owner_side: str | None) -> Self:
-        """Read a letter's sightings. If none are stored, it has only that of the side that created it."""
-        return cls(**stored) if stored else cls([[owner_side, None, 1]], [])
+    def load(cls, text: str | None, first_side: Side | None) -> Self:
+        """Parse a letter's sightings. If none are stored, it has only that of the side that created it."""
+        if text is None:
+            return cls().add(first_side, None, 1) if first_side else cls()
+        stored = json.loads(text)
+        unpaired = [Sighting(Side(side), token_hash, number) for side, token_hash, number in stored["unpaired"] if side]
+        return cls(tuple(unpaired), tuple(map(UUID, stored["paired"])))
 
-    def add(self, side: str, token: object, number: int) -> Self:
-        return self._replace(unpaired=[*self.unpaired, [side, _hash(token), number]][-MAX_REMEMBERED:])
+    def add(self, side: Side, token: object, occurrence_number: int) -> Self:
+        sighting = Sighting(side, _hash(token), occurrence_number)
+        return self._replace(unpaired=(*self.unpaired, sighting)[-MAX_REMEMBERED:])
 
-    def pair(self, side: str, token: object, import_key: UUID) -> tuple[Self, int] | None:
-        """Match a report with the other side's, and return the new sightings and the number of that occurrence."""
-        for sighting in self.unpaired:
-            other_side, token_hash, number = sighting
-            if other_side not in (side, None) and token_hash == _hash(token):
-                unpaired = [other for other in self.unpaired if other is not sighting]
-                return type(self)(unpaired, [*self.paired, str(import_key)][-MAX_REMEMBERED:]), number
-        return None
+    def find_counterpart(self, side: Side, token: object) -> Sighting | None:
+        """Return the other side's oldest unpaired sighting with the same token, or likewise without one."""
+        return next((other for other in self.unpaired if other.side != side and other.token_hash == _hash(token)), None)
+
+    def pair(self, counterpart: Sighting, import_key: UUID) -> Self:
+        unpaired = tuple(other for other in self.unpaired if other != counterpart)
+        return type(self)(unpaired, (*self.paired, import_key)[-MAX_REMEMBERED:])
 
 
 def _hash(token: object) -> str | None:

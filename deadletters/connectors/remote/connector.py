@@ -1,13 +1,13 @@
 """The connector of a source that was added on the Sources page."""
 
-from deadletters.connectors.base import Connector
+from deadletters.connectors.base import Connector, SourceKind
 
 
 class RemoteConnector(Connector):
     """Its workers report failures and claim recoveries over HTTP, so it neither fetches nor redelivers."""
 
     label = "Remote"
+    kind = SourceKind.REMOTE_WORKER
     polls = False
     imports_exclusively = False
-    runs_in_consumers = True
     sends_receipts = True

@@ -52,7 +52,7 @@ def handle_import(context: Context) -> int:
         if not get_allowed_sources(context.user, permissions.TRIAGE).is_all:
             # The user can write anything in the file, so it must not reach the letters of other sources.
             connectors = [copy(connectors[0])]
-            connectors[0].is_confined = True
+            connectors[0].kind = connectors[0].kind.without_trust()
     elif pushed := [connector.name for connector in connectors if not connector.polls]:
         raise UsageError(f"{pushed[0]} reports its own failures, so there is nothing to fetch.")
     elif not connectors:

@@ -11,7 +11,7 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.common.failures.failure import Failure
-from deadletters.connectors import Batch, ConnectorError
+from deadletters.connectors import Batch, Connector, ConnectorError
 from deadletters.connectors.importing import salvage
 from deadletters.connectors.importing.importer import ImportRunning, get_cursor, run_import, store_batch
 from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
@@ -292,7 +292,7 @@ def test_subject_rules_read_the_body_headers_and_variables(db, settings):
     rules = [
         {"subject": "order", "id": "body.order_id"},
         {"subject": "tenant", "id": 'headers."x-tenant"', "type": "test.*", "source": "memory"},
-        {"subject": "sku", "id": "kwargs.lines[].sku"},
+        {"subject": "sku", "id": "body.lines[].sku"},
         {"subject": "fails", "id": "length(body.order_id)"},
         {"subject": "not_an_id", "id": "body"},
         {"subject": "other_type", "id": "body.order_id", "type": "billing.*"},
@@ -300,7 +300,7 @@ def test_subject_rules_read_the_body_headers_and_variables(db, settings):
     ]
     memory = configure_memory_connector(settings, SUBJECT_RULES=rules)
 
-    letter = memory.add(headers={"x-tenant": "acme"}, variables={"kwargs": {"lines": [{"sku": "a"}, {"sku": "b"}]}})
+    letter = memory.add(headers={"x-tenant": "acme"}, body=b'{"order_id": 42, "lines": [{"sku": "a"}, {"sku": "b"}]}')
 
     assert get_subjects(letter) == [("order", "42"), ("tenant", "acme"), ("sku", "a"), ("sku", "b")]
     assert get_subjects(memory.add(body=b"\xff")) == []
@@ -329,3 +329,18 @@ def test_invalid_subject_rule_is_rejected(settings, rule):
 def test_invalid_connector_is_rejected(settings, config):
     with pytest.raises(ImproperlyConfigured, match="memory"):
         configure_memory_connector(settings, config)
+
+
+@pytest.mark.parametrize("flag", ["runs_in_consumers", "is_confined"])
+def test_connector_with_a_removed_flag_is_not_taken_for_a_broker(settings, monkeypatch, flag):
+    monkeypatch.setattr(f"tests.support.connectors.MemoryConnector.{flag}", True, raising=False)
+
+    with pytest.raises(ImproperlyConfigured, match=flag):
+        configure_memory_connector(settings)
+
+
+def test_connector_that_does_not_poll_is_not_trusted():
+    class Pushing(Connector):
+        polls = False
+
+    assert not Pushing("pushing").kind.is_trusted

@@ -13,7 +13,7 @@ from kombu import Connection
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.tokens import format_token
-from deadletters.connectors import TOKEN_HEADER, Batch, Receipt
+from deadletters.connectors import TOKEN_HEADER, Batch, Receipt, SourceKind
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.jsonlines import FileSource
 from deadletters.connectors.receipts import confirm_recovery
@@ -37,7 +37,7 @@ BODY = b'{"order_id":42}'
 
 
 class WorkerConnector(MemoryConnector):
-    runs_in_consumers = True
+    kind = SourceKind.WORKER
     sends_receipts = True
 
 

@@ -13,7 +13,7 @@ from django.db import connections
 from django.utils import timezone
 
 from deadletters.client.messages import restart_task
-from deadletters.connectors import Batch
+from deadletters.connectors import Batch, SourceKind
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
 from deadletters.connectors.registry import get_connectors
@@ -33,7 +33,7 @@ ORDERS = pytest.mark.parametrize("order", [("worker", "queue"), ("queue", "worke
 def connectors(settings):
     config = {"BACKEND": "tests.support.connectors.MemoryConnector"}
     settings.DEADLETTERS = {"CONNECTORS": {"worker": config, "queue": config}}
-    get_connectors()["worker"].runs_in_consumers = True
+    get_connectors()["worker"].kind = SourceKind.WORKER
     return get_connectors()
 
 

@@ -6,6 +6,7 @@ from io import StringIO
 import pytest
 from django.core.management import CommandError, call_command
 
+from deadletters.connectors import SourceKind
 from deadletters.letters.search import update_index
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter
@@ -34,7 +35,7 @@ FORMATS = {
 @pytest.fixture
 def memory(settings):
     connector = configure_memory_connector(settings)
-    connector.runs_in_consumers = True
+    connector.kind = SourceKind.WORKER
     return connector
 
 

@@ -1,0 +1,272 @@
+"""Decide which letter an imported message belongs to, and what the import does to that letter.
+
+`Matcher.match` applies the first row that fits:
+
+| The message has a letter | And                                             | Effect                          |
+|--------------------------|-------------------------------------------------|---------------------------------|
+| no                       |                                                 | CREATE a letter                 |
+| by token or by ID        | this report has been imported before            | IGNORE the report               |
+| by token                 | a receipt shows that it has succeeded since     | IGNORE the report               |
+| by token or by ID        | the other side has reported this task's failure | PAIR the two, as one occurrence |
+| by token or by ID        |                                                 | REOPEN, with a new occurrence   |
+
+Letters store the keys that `Arrival.build` computes, so the way in which they are computed must not change.
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Collection
+from dataclasses import replace
+from datetime import datetime
+from enum import Enum, auto
+from hashlib import sha256
+from typing import NamedTuple, Self
+from uuid import UUID, uuid5
+
+from uuid_utils.compat import uuid7
+
+from deadletters.client.messages import RECOVERED_TASK_HEADER
+from deadletters.common.text import excerpt
+from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
+from deadletters.connectors.broker_tasks import decompress, identify_task
+from deadletters.connectors.importing.sightings import Side, Sighting, Sightings
+from deadletters.connectors.receipts import IssuedToken
+from deadletters.core.db import fetch_all
+from deadletters.models import RecoveryStatus
+from queues.core.messages import MAX_NAME_LENGTH, as_uuid
+from queues.store.arrays import uuid_array
+
+NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
+MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker.
+
+_LOCK_CANDIDATES_SQL = """
+SELECT coalesce(l.origin ->> 'side', CASE l.origin ->> 'label' WHEN 'Celery' THEN 'worker' END),
+       l.origin ->> 'sightings',
+       l.dead_letter_id, l.source_table, l.source_id, l.original_id, l.message_type, l.destination,
+       l.origin ->> 'identity', l.origin ->> 'digest',
+       encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
+       ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
+       l.occurrence_count, l.last_recovery_at, l.current_item_id, l.recovery_status,
+       (l.origin ? 'is_rejected') IS TRUE
+  FROM wh_dead_letters l
+ WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
+   AND l.source_table = coalesce(%s, l.source_table)
+ ORDER BY l.dead_letter_id
+   FOR UPDATE OF l
+"""
+
+
+class Arrival(NamedTuple):
+    """An imported message with the keys that can match it to a letter.
+
+    Attributes:
+        identity: The message's identity, escaped for storage.
+        digest: The hash of the type, destination, body and variant. Messages that differ in it share no letter by ID.
+        source_id: The identity as a UUID.
+        fallback_id: Replaces `source_id` if a producer has reused the identity for a message with another digest.
+        import_key: Identifies this failure of the message, so that importing it twice has no effect.
+        token: The message's token, if it was issued and the connector may use it.
+    """
+
+    message: ImportedMessage
+    identity: str | None
+    digest: str
+    source_id: UUID
+    fallback_id: UUID
+    import_key: UUID
+    token: IssuedToken | None
+    side: Side | None
+
+    @classmethod
+    def build(cls, message: ImportedMessage, token: IssuedToken | None, kind: SourceKind) -> Self:
+        side = Side.WORKER if kind.is_worker else None
+        key, queue, body = message.identity, message.destination, message.body
+        if task := identify_broker_task(message, kind):
+            # It gets the keys that the worker's report of the same task has.
+            task_name, key = task
+            queue, body = message.consumer_queue or queue, decompress(message.headers, body)
+            message = replace(message, type=task_name)
+            side = Side.BROKER if kind.is_trusted else None  # A broker's letter takes the reports of other sources.
+        names = [message.type, queue or None, *([message.variant] if message.variant else [])]
+        digest = sha256(json.dumps(names).encode() + body).hexdigest()
+        source_id = get_source_id(key) if key else uuid7()
+        return cls(
+            message=message,
+            identity=_escape(message.identity) if message.identity else None,
+            digest=digest,
+            source_id=source_id,
+            fallback_id=UUID(int=source_id.int ^ int(digest[:32], 16)),
+            import_key=uuid5(NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str)),
+            token=token,
+            side=side,
+        )
+
+    @property
+    def ids(self) -> tuple[UUID, UUID]:
+        return self.source_id, self.fallback_id
+
+
+class Candidate(NamedTuple):
+    """An existing letter. `digest` is that of the `Arrival` that created it, and `body_digest` includes any edit."""
+
+    side: Side | None
+    sightings: Sightings
+    id: UUID
+    source: str
+    source_id: UUID
+    original_id: UUID | None
+    message_type: str
+    destination: str | None
+    identity: str | None
+    digest: str | None
+    body_digest: str
+    import_keys: list[UUID | None]
+    occurrence_count: int
+    last_recovery_at: datetime | None
+    current_item_id: UUID | None
+    status: int
+    is_rejected: bool
+
+    def has_body(self, body: bytes) -> bool:
+        return sha256(body).hexdigest() == self.body_digest
+
+    def has_imported(self, arrival: Arrival) -> bool:
+        if arrival.message.is_first_fetch:
+            return False
+        if arrival.message.failure_id is None and self.status not in (RecoveryStatus.PENDING, RecoveryStatus.HELD):
+            return False  # It may be a new failure, which this letter would hide.
+        return arrival.import_key in self.import_keys or arrival.import_key in self.sightings.paired
+
+    def find_counterpart(self, arrival: Arrival) -> Sighting | None:
+        """Return the other side's sighting of the same failure, if that side has already reported it."""
+        message, recovered_at = arrival.message, self.last_recovery_at
+        # A failure after a recovery, but without its token, belongs to a task that was sent again with the same ID.
+        # The exception is a rejection, which a busy worker can send to the broker long after it has reported it.
+        is_later = not message.token and message.failed_at and recovered_at and message.failed_at > recovered_at
+        is_late_rejection = arrival.side is Side.BROKER and self.is_rejected
+        if arrival.side is None or (is_later and not is_late_rejection):
+            return None
+        return self.sightings.find_counterpart(arrival.side, message.token)
+
+    def has_sent(self, arrival: Arrival) -> bool:
+        """Return True if a message with this letter's token is the letter's own message.
+
+        The token is not enough: some frameworks copy headers to the messages that a consumer sends.
+        """
+        message = arrival.message
+        has_same_identity = arrival.identity is not None and arrival.identity == self.identity
+        if arrival.side is Side.WORKER and has_same_identity:
+            return True  # A task keeps its ID if it retries in another queue, or replaces itself with another task.
+        # A task's connector has checked that the token belongs to the task that this header names.
+        is_same_task = message.headers.get(RECOVERED_TASK_HEADER) or arrival.digest == self.digest
+        if is_same_task and arrival.side and self.side and Side.BROKER in (arrival.side, self.side):
+            return True
+        is_outbox_letter = self.digest is None  # Its destination is a route, not the consumer's queue.
+        if not is_outbox_letter and message.destination not in (None, self.destination):
+            return False
+        if self.message_type == (excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"):
+            return has_same_identity or self.has_body(message.body)
+        # A message without a type is named after a queue, and a framework may record a type with only one failure.
+        is_untyped = message.type in (message.destination, message.imported_from), self.message_type == self.destination
+        return self.has_body(message.body) and (any(is_untyped) if has_same_identity else all(is_untyped))
+
+
+class Effect(Enum):
+    CREATE = auto()
+    IGNORE = auto()
+    PAIR = auto()
+    REOPEN = auto()
+
+
+class Match(NamedTuple):
+    """The decision about an `Arrival`.
+
+    Attributes:
+        source_id: The `source_id` of its letter, whether that is new or not.
+        letter: The existing letter.
+        token: The token by which the letter was found.
+        counterpart: The sighting to pair it with.
+    """
+
+    effect: Effect
+    source_id: UUID
+    letter: Candidate | None = None
+    token: IssuedToken | None = None
+    counterpart: Sighting | None = None
+
+
+class Matcher:
+    """Matches messages to letters. Creating it locks every letter that they may belong to, in one query."""
+
+    def __init__(self, connector: Connector, arrivals: Collection[Arrival]) -> None:
+        letter_ids = [arrival.token.dead_letter_id for arrival in arrivals if arrival.token]
+        source_ids = [key for arrival in arrivals if arrival.identity or arrival.side for key in arrival.ids]
+        only_source = None if connector.kind.is_trusted else connector.name
+        rows = fetch_all(_LOCK_CANDIDATES_SQL, [uuid_array(letter_ids), uuid_array(source_ids), only_source])
+
+        self.source = connector.name
+        self.letters: dict[UUID, Candidate] = {}
+        self.own_by_source_id: dict[UUID, Candidate] = {}
+        self.by_first_id: defaultdict[UUID, list[Candidate]] = defaultdict(list)
+        for side_name, sightings, *columns in rows:
+            side = Side(side_name) if side_name else None
+            letter = Candidate(side, Sightings.load(sightings, side), *columns)
+            self.letters[letter.id] = letter
+            self.by_first_id[letter.original_id or letter.source_id].append(letter)
+            if letter.source == self.source:
+                self.own_by_source_id[letter.source_id] = letter
+
+    def match(self, arrival: Arrival) -> Match:
+        """Apply the table at the top of this module."""
+        letter = self.find_by_token(arrival)
+        token = arrival.token if letter else None
+        letter = letter or self.find_by_id(arrival)
+
+        if letter is None:
+            return Match(Effect.CREATE, self.choose_source_id(arrival))
+        if letter.has_imported(arrival):
+            return Match(Effect.IGNORE, letter.source_id, letter)
+        if token and token.has_succeeded_after(arrival.message.failed_at):
+            return Match(Effect.IGNORE, letter.source_id, letter)
+        if counterpart := letter.find_counterpart(arrival):
+            return Match(Effect.PAIR, letter.source_id, letter, token, counterpart)
+        return Match(Effect.REOPEN, letter.source_id, letter, token)
+
+    def find_by_token(self, arrival: Arrival) -> Candidate | None:
+        letter = self.letters.get(arrival.token.dead_letter_id) if arrival.token else None
+        return letter if letter and letter.has_sent(arrival) else None
+
+    def find_by_id(self, arrival: Arrival) -> Candidate | None:
+        """Return the source's letter with this ID and content, or else that of the other side, or an edited one."""
+        if own := self.own_by_source_id.get(self.choose_source_id(arrival)):
+            return own
+        for letter in self.by_first_id[arrival.source_id] + self.by_first_id[arrival.fallback_id]:
+            is_related = letter.source == self.source or {arrival.side, letter.side} == {Side.WORKER, Side.BROKER}
+            if letter.digest != arrival.digest or not is_related:
+                continue
+            # A letter that was recovered with an edit can no longer send this body, so it takes no new failure.
+            if not letter.original_id or letter.has_imported(arrival) or letter.find_counterpart(arrival):
+                return letter
+        return None
+
+    def choose_source_id(self, arrival: Arrival) -> UUID:
+        """Avoid the ID of a letter with other content. Reopening that letter would discard one of the two messages."""
+        letter = self.own_by_source_id.get(arrival.source_id)
+        return arrival.fallback_id if letter and letter.digest != arrival.digest else arrival.source_id
+
+
+def identify_broker_task(message: ImportedMessage, kind: SourceKind) -> tuple[str, str] | None:
+    """Return the name and ID of a Celery task that was found in a broker, or None for any other message."""
+    if kind not in (SourceKind.BROKER, SourceKind.BROKER_FILE):
+        return None
+    return identify_task(message.headers, message.body, message.properties.get("content_type"))
+
+
+def get_source_id(identity: str) -> UUID:
+    escaped = _escape(identity)
+    return as_uuid(escaped) or uuid5(NAMESPACE, escaped)
+
+
+def _escape(identity: str) -> str:
+    """Escape the characters that neither uuid5() nor PostgreSQL accepts."""
+    return json.dumps(identity)[1:-1]

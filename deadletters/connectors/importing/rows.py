@@ -1,0 +1,197 @@
+"""Build the rows that `deadletters_import` and `deadletters_pair_sightings` store. See `sql/connectors.sql`."""
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from functools import cache
+from typing import Any
+from uuid import uuid5
+
+from uuid_utils.compat import uuid7
+
+from deadletters.common import typed_json
+from deadletters.common.calls import get_parameters
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
+from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
+from deadletters.common.json_view import ViewLimits, build_view
+from deadletters.common.text import excerpt, excerpt_ends
+from deadletters.common.tokens import TOKEN_HEADER
+from deadletters.connectors.base import Connector, ImportedMessage
+from deadletters.connectors.importing.matching import (
+    MAX_TYPE_LENGTH,
+    NAMESPACE,
+    Arrival,
+    Candidate,
+    Match,
+)
+from deadletters.connectors.importing.sightings import Side, Sightings
+from deadletters.connectors.receipts import IssuedToken
+from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
+from deadletters.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
+from deadletters.subjects.expressions import add_subjects
+from queues.conf import conf
+from queues.core.exceptions import InvalidMessage
+from queues.core.outcomes import Cause
+from queues.core.payloads import build_placeholder, encode_bytes
+from queues.masking.text import mask_tokens
+
+MAX_BUILD_LENGTH = 150  # Leaves room for the truncation marker.
+
+_MAX_INTEGER = 2**31 - 1
+_MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
+_MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
+_MAX_CLOCK_SKEW = timedelta(minutes=1)
+_MAX_NOTICE_LENGTH = 1_000
+_REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)  # Above those of the client.
+
+
+class RowBuilder:
+    """Builds the rows of one batch. It caches errors and names, which most messages of a batch share."""
+
+    def __init__(self, connector: Connector) -> None:
+        self.connector = connector
+        self.limits = conf().payload_limits()
+        self.excerpt = cache(excerpt)
+        self.mask_error_line = cache(mask_error_line)
+        self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint]] = {}
+
+    def build(self, arrival: Arrival, match: Match) -> dict[str, Any]:
+        row, letter = self.describe_message(arrival), match.letter
+        row |= {"source_id": match.source_id, "import_key": arrival.import_key, "is_new": letter is None}
+        if sightings := _update_sightings(arrival, match):
+            row["origin"]["sightings"] = sightings._asdict()
+        if letter is None:
+            return row | {"dead_letter_id": uuid7()}
+
+        is_foreign = letter.source != self.connector.name
+        row |= {"dead_letter_id": letter.id, "keeps_message": bool(match.token) or is_foreign}
+        if arrival.digest != letter.digest and not letter.has_body(arrival.message.body):
+            row["decoded"] = None  # The letter keeps its body, which this does not describe.
+        if is_foreign and arrival.side is Side.BROKER and letter.side:
+            row["origin"].pop("warnings", None)  # They are about a redelivery by this connector.
+        if match.counterpart:
+            number = match.counterpart.occurrence_number
+            return row | {"event_data": None, "number": number, "is_from_worker": arrival.side is Side.WORKER}
+        return row | self.describe_recovery(arrival.message, letter, match.token)
+
+    def describe_recovery(
+        self, message: ImportedMessage, letter: Candidate, token: IssuedToken | None
+    ) -> dict[str, Any]:
+        """Return the keys that tell `deadletters_import` which recovery of the letter has failed, if any."""
+        if token:
+            return {
+                "token_id": token.id,
+                "token_cycle": token.cycle,
+                "ends_recovery": True,
+                "item_id": token.item_id,
+                "recovered_number": token.occurrence_number,
+            }
+        failed_at, recovered_at = message.failed_at, letter.last_recovery_at
+        delay = failed_at - recovered_at if failed_at and recovered_at else timedelta(0)
+        if delay < -_MAX_CLOCK_SKEW:
+            return {}  # Another copy of the message, which failed before the recovery.
+        # A run must count the failure, but the recovered copy may have succeeded, so the letter keeps that warning.
+        needs_no_token = letter.source == self.connector.name and not self.connector.carries_tokens
+        return {
+            "ends_recovery": needs_no_token and delay >= timedelta(0),
+            "item_id": letter.current_item_id,
+            "recovered_number": letter.occurrence_count,
+        }
+
+    def describe_message(self, arrival: Arrival) -> dict[str, Any]:
+        message, name = arrival.message, self.connector.name
+        worker_view = None
+        try:
+            event_data = encode_bytes(message.body, limits=self.limits).json
+        except InvalidMessage:
+            event_data = build_placeholder(len(message.body))
+            if isinstance(message.decoded, dict | list):
+                worker_view = json.dumps(build_view(message.decoded, _REPORTED_LIMITS).value, ensure_ascii=False)
+        headers = {key: value for key, value in message.headers.items() if key != TOKEN_HEADER}
+        metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
+        if parameters := get_parameters({"parameters": message.parameters}):
+            metadata["parameters"] = parameters
+        failure, fingerprint = self.prepare_failure(message)
+        failure = add_subjects(
+            failure,
+            source=name,
+            message_type=message.type,
+            body=message.body,
+            metadata=metadata,
+            worker_view=worker_view,
+        )
+
+        destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
+        if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
+            destination = None
+            unrecoverable_reason = "The name of its destination is too long or has control characters."
+        warnings = list(message.warnings)
+        if f'{{"{typed_json.APPROXIMATE}":' in json.dumps(metadata):
+            warnings.append("A header or property could not be stored exactly. Recovery sends it as text.")
+        origin = {
+            "label": message.label or self.connector.label,
+            "identity": arrival.identity,
+            "digest": arrival.digest,
+            "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
+            "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
+            "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in warnings],
+            "is_read_only": not self.connector.supports_edits,
+            "side": arrival.side,
+            "is_rejected": message.is_rejected,
+        }
+        failed_at = None
+        if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
+            failed_at = message.failed_at.astimezone(UTC)  # Python allows larger offsets than PostgreSQL.
+        return {
+            "message_type": self.excerpt(message.type, MAX_TYPE_LENGTH) or "unknown",
+            "generation": self.excerpt(mask_tokens(message.build), MAX_BUILD_LENGTH),
+            "destination": destination,
+            "stream_id": uuid5(NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
+            "event_data": event_data,
+            "decoded": worker_view,
+            "metadata": metadata,
+            "origin": {key: value for key, value in origin.items() if value},
+            "failure_reason": int(message.reason),
+            "error_text": failure.text if message.failure else None,
+            "error_line": self.mask_error_line(failure.text)[:MAX_LINE_LENGTH] if message.failure else None,
+            "failure_detail": failure.structure(),
+            "failed_at": failed_at and failed_at.isoformat(),
+            "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
+            "fingerprint": fingerprint.value,
+            "fingerprint_version": fingerprint.version,
+        }
+
+    def prepare_failure(self, message: ImportedMessage) -> tuple[Failure, Fingerprint]:
+        """Escape, truncate and fingerprint a failure, as the drainer does for our own exceptions."""
+        original, limits = message.failure or Failure(message=""), DEFAULT_LIMITS
+        key = (original.message, original.trace, repr(original.detail), message.reason)
+        if key not in self.errors:
+            detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
+            failure = Failure(
+                message=excerpt(mask_tokens(original.message), limits.message),
+                trace=excerpt_ends(mask_tokens(original.trace), limits.trace),
+                detail=to_json_safe(original.detail, detail_limit),
+            )
+            custom_key = failure.detail.get(CUSTOM_KEY)
+            fingerprint = compute_fingerprint(
+                failure.text, cause=Cause.IMPORTED, reason=message.reason, custom_key=custom_key
+            )
+            self.errors[key] = failure, fingerprint
+        failure, fingerprint = self.errors[key]
+        subjects = tuple(
+            Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
+            for subject in original.subjects[: limits.subjects]
+        )
+        return replace(failure, subjects=subjects) if subjects else failure, fingerprint
+
+
+def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:
+    """Return the letter's sightings after this import, or None if there is nothing to store."""
+    letter, token = match.letter, arrival.message.token
+    if arrival.side is None:
+        return None
+    if letter is None:  # With a token, the token's own letter has been purged.
+        return Sightings().add(arrival.side, token, 1) if token else None
+    if match.counterpart:
+        return letter.sightings.pair(match.counterpart, arrival.import_key)
+    return letter.sightings.add(arrival.side, token, letter.occurrence_count + 1)
