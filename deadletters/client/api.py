@@ -37,10 +37,6 @@ class RequestFailed(DashboardError):
         self.status = status
 
 
-class TokenRejected(DashboardError):
-    """The dashboard does not accept the token."""
-
-
 class API:
     """Makes requests with a source's token, on one connection. It verifies certificates and follows no redirects."""
 
@@ -127,7 +123,7 @@ class API:
                 return DashboardBusy("The dashboard is busy.", retry_seconds=seconds * random.uniform(0.5, 1))  # noqa: S311
             case HTTPStatus.UNAUTHORIZED:
                 message = f"The dashboard at {self.url} does not accept DEADLETTERS_TOKEN. It may have been revoked."
-                return TokenRejected(message, is_permanent=True)
+                return DashboardError(message, is_permanent=True)
             case code if 300 <= code < 400:
                 location = excerpt(response.headers.get("Location", "").partition("?")[0], 200)
                 advice = f"It redirects to {location}. Check DEADLETTERS_URL."

@@ -3,9 +3,11 @@
 import logging
 import re
 import threading
+import time
 import zlib
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -28,7 +30,7 @@ from deadletters.client.messages import (
     find_queues,
     get_routing,
 )
-from deadletters.client.spool import Record, Spool
+from deadletters.client.spool import Record, Spool, has_records_before
 from deadletters.common import typed_json
 from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure, attribution
@@ -48,6 +50,12 @@ REPLACEMENT_WARNING = (
     "The recovered task replaced itself, and this is the error of its replacement. Recovery starts again with the "
     "original task, and repeats any work that was done."
 )
+
+UNCERTAIN_SPOOL_WARNING = (
+    "Records in %s are not sent, because they may belong to another service. Move the .json and .refused files "
+    "that belong to this service to %s."
+)
+MAX_UNCERTAIN_SPOOLS = 10
 
 _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
 """kombu adds these to the properties of each message that it receives."""
@@ -92,16 +100,25 @@ class Capture:
 
     Attributes:
         build: The version of the application, or "" if that is unknown.
-        doubtful_spools: Those of other sources, in which this worker may have left records.
+        find_spools: Lists the spools that may have records of this service, each with whether that is certain.
+        uncertain_spools: The spools in which `adopt_records` has left records.
         wakeup: Set when a recovery has an outcome, for which a run may be waiting.
     """
 
-    def __init__(self, directory: Path, build: str, options: Options) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        build: str,
+        options: Options,
+        find_spools: Callable[[], Iterable[tuple[Path, bool]]] = list,
+    ) -> None:
         self.spool = Spool(directory, options.max_spool_bytes)
         self.build = build
         self.options = options
         self.tasks_with_own_strategy: set[str] = set()
-        self.doubtful_spools: Sequence[Spool] = ()
+        self.find_spools = find_spools
+        self.uncertain_spools: list[Path] = []
+        self.started_at = time.time()
         self.wakeup = threading.Event()
 
     def is_excluded(self, task_name: str) -> bool:
@@ -203,6 +220,22 @@ class Capture:
         """Record that a task has succeeded after a redelivery. Another delivery may have a letter."""
         self.spool.add({"kind": "success", "id": task_id})
 
+    def adopt_records(self) -> None:
+        """Take over the records that this service has left in other spools, and log those that may be another's."""
+        cutoff = max(self.started_at, time.time() - 60)  # Newer records are about to be sent by their own worker.
+        uncertain: list[Path] = []
+        with suppress(OSError):  # The spool reports an unusable directory itself.
+            for directory, is_own in sorted(self.find_spools()):
+                if directory == self.spool.directory:
+                    continue
+                if is_own:
+                    self.spool.take_over(directory)
+                if len(uncertain) < MAX_UNCERTAIN_SPOOLS and has_records_before(directory, cutoff):
+                    uncertain.append(directory)
+        for directory in set(uncertain).difference(self.uncertain_spools):
+            log.warning(UNCERTAIN_SPOOL_WARNING, directory, self.spool.directory)
+        self.uncertain_spools = uncertain
+
     def find_warnings(self) -> Iterator[str]:
         """Describe the ways in which this process can miss failures."""
         if self.spool.is_temporary():
@@ -211,11 +244,8 @@ class Capture:
                 "if the host restarts or its container is replaced. Set DEADLETTERS_SPOOL_DIR (for a connector, the "
                 "spool_dir option) to a directory that outlives the worker."
             )
-        for other in filter(Spool.has_records, self.doubtful_spools):
-            yield (
-                f"Records that were written under another token are waiting in {other.directory}. If they belong to "
-                f"this service, move its .json files to {self.spool.directory}."
-            )
+        for directory in self.uncertain_spools:
+            yield UNCERTAIN_SPOOL_WARNING % (directory, self.spool.directory)
         if names := ", ".join(sorted(self.tasks_with_own_strategy)):
             yield f"These tasks have their own Strategy, so their failures may not be captured: {names}."
 

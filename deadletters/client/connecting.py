@@ -8,7 +8,7 @@ from typing import Any
 from celery import Celery, signals
 
 from deadletters.client.capture import Capture, Options
-from deadletters.client.directories import adopt_records, choose_directory
+from deadletters.client.directories import SpoolLocation
 
 log = logging.getLogger(__package__)
 
@@ -73,11 +73,10 @@ def _install(controller: Any, values: dict[str, str], options: Options) -> None:
         return
     from deadletters.client import api, remote, worker  # Importing `worker` connects signal receivers.
 
-    app = controller.app
-    capture = Capture(choose_directory(app, values["SPOOL_DIR"], values["TOKEN"]), values["BUILD"], options)
-    capture.doubtful_spools = adopt_records(capture.spool, app)
-    dashboard = remote.RemoteDashboard(api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None), capture, app)
-    worker.install(controller, capture, dashboard)
+    client = api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None)
+    location = SpoolLocation(controller.app, values["SPOOL_DIR"], client.url, client.token)
+    capture = Capture(location.directory, values["BUILD"], options, location.find_spools)
+    worker.install(controller, capture, remote.RemoteDashboard(client, capture, controller.app))
 
 
 def _warn_about_missing_settings(**_: Any) -> None:

@@ -1,69 +1,53 @@
-"""Choose the spool directory of a remote source, and find the records that were written under a wrong token.
+"""Decide which of the spools in a shared directory belong to a worker's service.
 
-Services that share a directory must not send each other's records, so each source has a subdirectory. Empty files in
-it say which workers have used it, and what the dashboard has made of their token.
+A spool is named after its source and three settings: the dashboard's URL, the token, and the app with its broker. A
+worker owns the spools of its source that differ in at most one of them, because a correction or a rotation changes
+one, while another deployment differs in more.
 """
 
 import os
 import tempfile
-from contextlib import suppress
+from collections.abc import Iterator
 from hashlib import sha256
+from operator import ne
 from pathlib import Path
 
 from celery import Celery
 
 from deadletters.client.brokers import describe_broker
-from deadletters.client.spool import Spool
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 
-_ACCEPTED = "token-accepted"
-"""The dashboard has accepted a token of this source at some time."""
-_REJECTED = "token-rejected"
-"""The dashboard has not accepted the latest token."""
+
+class SpoolLocation:
+    """The `directory` of a worker's spool, in `root` or, if that is empty, in the temporary directory."""
+
+    def __init__(self, app: Celery, root: str, url: str, token: str) -> None:
+        self.app_hash = hash_values(app.main, describe_broker(app))
+        self.hashes = [hash_values(url), hash_values(token), self.app_hash]
+        # A malformed token names no source, so the worker's queues stand in for the name.
+        queues = sorted(queue.name for queue in app.amqp.queues.consume_from.values() if not queue.auto_delete)
+        self.unknown_source = f"_worker-{self.app_hash}-{hash_values(queues)}"
+        self.source = match["source"] if (match := SOURCE_TOKEN_PATTERN.fullmatch(token)) else self.unknown_source
+
+        default = Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{self.app_hash}")
+        root = os.path.expanduser(root)  # noqa: PTH111 - Path.expanduser() raises for a user without a home
+        self.directory = Path(root or default).absolute() / ".".join([self.source, *self.hashes])
+
+    def find_spools(self) -> Iterator[tuple[Path, bool]]:
+        """Yield each spool that has the worker's source or app, and whether the worker owns it."""
+        for path in self.directory.parent.iterdir():
+            source, *hashes = path.name.split(".")
+            if len(hashes) == len(self.hashes):
+                app_hashes = {hashes[-1]}
+                has_same_settings = sum(map(ne, hashes, self.hashes)) <= 1
+            else:  # Version 0.1.0 named a spool after its source, and left a file in it for each app.
+                app_hashes = {file.name.split("-")[1] for file in path.glob("worker-*")}
+                has_same_settings = not hashes and app_hashes == {self.app_hash}
+            has_same_source = source in (self.source, self.unknown_source)
+            if has_same_source or self.app_hash in app_hashes:
+                yield path, has_same_source and has_same_settings
 
 
-def choose_directory(app: Celery, root: str, token: str) -> Path:
-    """Return the directory for a worker's spool. If `root` is empty, it is a temporary one."""
-    default = Path(tempfile.gettempdir(), f"deadletters-{os.getuid()}-{_hash(app.main, describe_broker(app))}")
-    match = SOURCE_TOKEN_PATTERN.fullmatch(token)
-    root = os.path.expanduser(root)  # noqa: PTH111 - Path.expanduser() raises for a user without a home
-    return Path(root or default).absolute() / (match["source"] if match else f"_{_get_marker(app)}")
-
-
-def mark_token(spool: Spool, *, is_accepted: bool) -> None:
-    """Remember the dashboard's answer to the worker's token."""
-    with suppress(OSError):
-        (spool.directory / (_ACCEPTED if is_accepted else _REJECTED)).touch()
-        if is_accepted:
-            (spool.directory / _REJECTED).unlink(missing_ok=True)
-
-
-def adopt_records(spool: Spool, app: Celery) -> list[Spool]:
-    """Take over the records that this app has written under a token that was never accepted.
-
-    Returns:
-        The spools that may also have records of this worker, but could belong to another service.
-    """
-    marker, doubtful = _get_marker(app), []
-    with suppress(OSError):  # The reporter warns about an unusable spool.
-        spool.prepare_directory()
-        (spool.directory / marker).touch()
-        for directory in {path.parent for path in spool.directory.parent.glob(f"*/{marker}")} - {spool.directory}:
-            other = Spool(directory, spool.max_bytes)
-            was_accepted = (directory / _ACCEPTED).exists()
-            is_rejected = (directory / _REJECTED).exists() or directory.name.startswith("_")  # Or malformed.
-            apps = {path.name.rpartition("-")[0] for path in directory.glob("worker-*")}
-            if is_rejected and not was_accepted and len(apps) == 1:
-                spool.take_over(other)
-            elif is_rejected or not was_accepted:
-                doubtful.append(other)
-    return doubtful
-
-
-def _get_marker(app: Celery) -> str:
-    queues = sorted(queue.name for queue in app.amqp.queues.consume_from.values() if not queue.auto_delete)
-    return f"worker-{_hash(app.main, describe_broker(app))}-{_hash(queues)}"
-
-
-def _hash(*values: object) -> str:
+def hash_values(*values: object) -> str:
+    """Return a part of a directory's name, which does not reveal the values."""
     return sha256(ascii(values).encode()).hexdigest()[:16]

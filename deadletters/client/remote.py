@@ -15,10 +15,9 @@ from celery import Celery
 from kombu.entity import Queue
 
 from deadletters.client import recoveries
-from deadletters.client.api import API, RequestFailed, TokenRejected, read_seconds
+from deadletters.client.api import API, RequestFailed, read_seconds
 from deadletters.client.brokers import connect_for_recovery, describe_broker
 from deadletters.client.capture import Capture
-from deadletters.client.directories import mark_token
 from deadletters.client.reporter import RETRY_SECONDS, DashboardBusy, DashboardError, Status
 from deadletters.client.spool import Record, describe
 from deadletters.common import typed_json
@@ -59,12 +58,7 @@ class RemoteDashboard:
         problems = [self.last_refusal if status["refused"] else "", self.broker_problem]
         status = {**status, "warnings": [*status["warnings"], *filter(None, problems)]}
         sent_at = datetime.now(UTC)
-        try:
-            response = self.api.post("heartbeats", status, "source")
-        except TokenRejected:
-            mark_token(self.spool, is_accepted=False)
-            raise
-        mark_token(self.spool, is_accepted=True)
+        response = self.api.post("heartbeats", status, "source")
         with suppress(KeyError, TypeError, ValueError):
             offset = datetime.fromisoformat(response["time"]) - sent_at
             # The request's duration is the uncertainty. Small corrections would only reorder this worker's records.

@@ -6,13 +6,13 @@ import logging
 import math
 import os
 import re
+import stat
 import tempfile
 import time
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -39,8 +39,10 @@ ABANDONED_SECONDS = 600
 _WAITING, _REFUSED, _INCOMPLETE = ".json", ".refused", ".tmp"
 _FILENAME = re.compile(r"(?P<name>\d{19}-[0-9a-f]{32})(?P<suffix>\.json|\.refused|\.tmp)")
 """The directory may also hold other files, which must be neither sent nor deleted."""
+_ID = "spool-id"
 _DROPPED = "dropped-records"
 """A file with one byte for each lost record that has not been reported yet."""
+_SHARED_WRITE = stat.S_IWGRP | stat.S_IWOTH
 _TEMPORARY_DIRECTORIES = ("/tmp", "/dev/shm", "/run")  # noqa: S108 - only compared
 _CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
 
@@ -61,6 +63,7 @@ class Spool:
         self.write_error = ""
         self._size = self._dropped_count = 0
         self._next_measurement = 0.0
+        self._is_path_checked = False
         self._unsynced: set[str] = set()
         self._unwritten: dict[str, bytes] = {}
         self._unwritten_refused: set[str] = set()
@@ -85,7 +88,7 @@ class Spool:
         temporary = self.directory / (name + _INCOMPLETE)
         try:
             self.prepare_directory()
-            with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
+            with open(temporary, "xb", opener=_open_own) as file:
                 file.write(content)
                 if sync:
                     file.flush()
@@ -126,31 +129,37 @@ class Spool:
         log.error("A record (%s) is lost, because %s.", describe(record), reason)
         try:
             self.prepare_directory()
-            with (self.directory / _DROPPED).open("ab") as file:
+            with open(self.directory / _DROPPED, "ab", opener=_open_own) as file:
                 file.write(b".")
         except OSError:
             self._dropped_count += 1
 
     def read_id(self) -> str:
         """Return a random ID that lasts as long as the directory, or "" if the directory is unusable."""
-        path = self.directory / "spool-id"
         with suppress(OSError):
             self.prepare_directory()
-            if not (path.exists() and path.stat().st_size):
-                path.write_text(str(uuid4()))
-            return path.read_text(errors="replace")[:36]
+            with open(self.directory / _ID, "a+", errors="replace", opener=_open_own) as file:
+                if not file.tell():
+                    file.write(str(uuid4()))
+                file.seek(0)
+                return file.read(36)
         return ""
 
     def count_dropped(self) -> int:
         """Return the number of records that this worker has lost, or that an earlier one lost and could not report."""
         with suppress(OSError):
+            self.prepare_directory()
             return self._dropped_count + (self.directory / _DROPPED).stat().st_size
         return self._dropped_count
 
     def mark_dropped_as_reported(self) -> None:
         """Keep counting the lost records in this process, but not in the next."""
+        self._take_dropped(self.directory)
+
+    def _take_dropped(self, directory: Path) -> None:
         with suppress(OSError):
-            path = (self.directory / _DROPPED).rename(self.directory / uuid4().hex)
+            self.prepare_directory()
+            path = (directory / _DROPPED).rename(self.directory / uuid4().hex)
             self._dropped_count += path.stat().st_size
             path.unlink()
 
@@ -179,7 +188,7 @@ class Spool:
 
     def has_records(self) -> bool:
         """Return True if any records are waiting."""
-        return bool(self._unwritten.copy().keys() - self._unwritten_refused or any(self._scan_waiting()))
+        return bool(self._unwritten.copy().keys() - self._unwritten_refused or any(self._scan(_WAITING, _INCOMPLETE)))
 
     def count_unwritten(self) -> int:
         """Return the number of records that only this process has, in its memory."""
@@ -205,7 +214,7 @@ class Spool:
     def _read_files(self) -> Iterator[tuple[str, bytes]]:
         for name, suffix in self._list_in_order():
             try:
-                content = (self.directory / (name + suffix)).read_bytes()
+                content = read_own_file(self.directory / (name + suffix))
             except FileNotFoundError:
                 continue
             except OSError as error:
@@ -216,12 +225,12 @@ class Spool:
 
     def _list_in_order(self) -> Iterator[tuple[str, str]]:
         """Yield the waiting files. A long backlog is listed in pages, which bounds the memory."""
-        files = heapq.nsmallest(PAGE_SIZE, self._scan_waiting())
+        files = heapq.nsmallest(PAGE_SIZE, self._scan(_WAITING, _INCOMPLETE))
         if len(files) < PAGE_SIZE:  # Another worker on this host may have sent some.
             self._unsynced.difference_update(self._unsynced.copy() - {name for name, _ in files})
         while len(files) == PAGE_SIZE:
             yield from files
-            files = heapq.nsmallest(PAGE_SIZE, filter(files[-1].__lt__, self._scan_waiting()))
+            files = heapq.nsmallest(PAGE_SIZE, filter(files[-1].__lt__, self._scan(_WAITING, _INCOMPLETE)))
         yield from files
 
     def remove(self, records: Iterable[Record]) -> None:
@@ -251,7 +260,7 @@ class Spool:
         for suffix in () if name in self._unwritten else (_WAITING, _INCOMPLETE):
             with suppress(OSError):
                 path = (self.directory / (name + suffix)).rename(self.directory / (name + _REFUSED))
-                with path.open("rb") as file:
+                with open(path, "rb", opener=_open_own) as file:
                     os.fsync(file.fileno())
         return not previous
 
@@ -267,34 +276,89 @@ class Spool:
             with suppress(OSError):
                 (self.directory / (name + _REFUSED)).rename(self.directory / (name + _WAITING))
 
-    def take_over(self, other: "Spool") -> None:
-        """Move the records of another spool into this one. Raises OSError."""
-        other.prepare_directory()
-        for filename in [*map("".join, other._scan(_WAITING, _REFUSED, _INCOMPLETE)), _DROPPED]:
-            with suppress(FileNotFoundError):
-                (other.directory / filename).rename(self.directory / filename)
-
-    def _scan_waiting(self) -> Iterator[tuple[str, str]]:
-        cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
-        return (file for file in self._scan(_WAITING, _INCOMPLETE) if file[1] == _WAITING or file[0] < cutoff)
+    def take_over(self, directory: Path) -> None:
+        """Move the records and the count of losses from another spool into this one, as far as that is possible."""
+        with suppress(OSError):
+            self.prepare_directory()
+            _check_path(directory)
+            has_moved = False
+            for name, suffix in scan_records(directory):
+                with suppress(OSError):
+                    if (path := directory / (name + suffix)).lstat().st_uid == os.geteuid():
+                        path.rename(self.directory / (name + _WAITING))
+                        has_moved = True
+            self._take_dropped(directory)
+            if has_moved:  # The ID tells the dashboard that these records have a worker again.
+                (directory / _ID).rename(self.directory / _ID)
 
     def _scan(self, *suffixes: str) -> Iterator[tuple[str, str]]:
-        """Yield the name and the suffix of each record that has one of the suffixes."""
-        with suppress(OSError), os.scandir(self.directory) as entries:
-            for number, entry in enumerate(entries, 1):
-                if number % 1_000 == 0:
-                    time.sleep(0.001)  # In the gevent and eventlet pools, tasks run only while this thread waits.
-                if (match := _FILENAME.fullmatch(entry.name)) and match["suffix"] in suffixes:
-                    yield match["name"], match["suffix"]
+        with suppress(OSError):
+            self.prepare_directory()
+            yield from (file for file in scan_records(self.directory) if file[1] in suffixes)
 
     def prepare_directory(self) -> None:
-        """Create the directory. Raises OSError if that fails, or if it belongs to another user."""
-        if not self.directory.is_dir():
-            self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self.directory.mkdir(mode=0o700, exist_ok=True)
-        # The default location is in the temporary directory, where another user could plant tasks or read arguments.
-        if self.directory.stat().st_uid not in (os.geteuid(), 0):
-            raise PermissionError(f"{self.directory} belongs to another user")
+        """Create the directory. Raises OSError if that fails, or if another user could plant or remove records."""
+        if self._is_path_checked and _is_private(self.directory):
+            return
+        self._is_path_checked = False
+        _check_path(self.directory)
+        self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.directory.mkdir(mode=0o700, exist_ok=True)
+        _check_path(self.directory)  # Another user may have been quicker.
+        status = self.directory.lstat()
+        if stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and status.st_mode & _SHARED_WRITE:
+            self.directory.chmod(0o700)  # Kubernetes opens every directory of a volume to the fsGroup.
+        if not _is_private(self.directory):
+            raise PermissionError("it must be a directory that the worker's user owns, and no other can write")
+        self._is_path_checked = True
+
+
+def _is_private(directory: Path) -> bool:
+    with suppress(FileNotFoundError):
+        status = directory.lstat()
+        return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and not status.st_mode & _SHARED_WRITE
+    return False
+
+
+def _check_path(directory: Path) -> None:
+    """Raise PermissionError if another user has created a part of the path where anyone can, such as in /tmp."""
+    target = Path(os.path.realpath(directory))
+    for path in {directory, *directory.parents, target, *target.parents}:
+        with suppress(FileNotFoundError):
+            is_foreign = path.lstat().st_uid not in (os.geteuid(), 0)
+            if is_foreign and path.parent.stat().st_mode & stat.S_IWOTH and not os.path.ismount(path):
+                raise PermissionError(f"{path} belongs to another user")
+
+
+def _open_own(path: str, flags: int) -> int:
+    """Open a file unless it is a link or another user's, because the directory may not always have been private."""
+    descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+    if os.fstat(descriptor).st_uid not in (os.geteuid(), 0):
+        os.close(descriptor)
+        raise PermissionError(f"{path} belongs to another user")
+    return descriptor
+
+
+def read_own_file(path: Path) -> bytes:
+    """Return the content of a record's file. Raises OSError, also if another user has written it."""
+    with open(path, "rb", opener=_open_own) as file:
+        return file.read()
+
+
+def scan_records(directory: Path) -> Iterator[tuple[str, str]]:
+    """Yield the name and the suffix of each record in a directory, except those that are still being written."""
+    cutoff = str(time.time_ns() - ABANDONED_SECONDS * 10**9)
+    with suppress(OSError), os.scandir(directory) as entries:
+        for number, entry in enumerate(entries, 1):
+            if number % 1_000 == 0:
+                time.sleep(0.001)  # In the gevent and eventlet pools, tasks run only while this thread waits.
+            if (match := _FILENAME.fullmatch(entry.name)) and (match["suffix"] != _INCOMPLETE or entry.name < cutoff):
+                yield match["name"], match["suffix"]
+
+
+def has_records_before(directory: Path, timestamp: float) -> bool:
+    """Return True if a directory has a record that was written before a time, in seconds since the epoch."""
+    return any(name < f"{timestamp * 10**9:.0f}" for name, _ in scan_records(directory))
 
 
 def describe(record: Record) -> str:

@@ -5,6 +5,7 @@ It therefore writes every record. `attempts` tells it how each task ended.
 """
 
 import logging
+import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -114,7 +115,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         return Attempt(self.type, str(self.id), self.recovery, retries if isinstance(retries, int) else 0)
 
     def get_spool_directory(self) -> str:
-        return str(self.consumer.capture.spool.directory)
+        spool = self.consumer.capture.spool
+        return os.devnull if spool.write_error else str(spool.directory)  # Another user may control it.
 
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
         if self.outcome is None:

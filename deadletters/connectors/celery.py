@@ -18,11 +18,11 @@ from kombu.entity import Queue
 
 from deadletters.client import recoveries
 from deadletters.client.brokers import connect_for_recovery, get_broker_addresses
-from deadletters.client.capture import Capture, Options, encode_body
-from deadletters.client.messages import Recovery
+from deadletters.client.capture import Capture, Options
+from deadletters.client.directories import hash_values
+from deadletters.client.messages import ORIGINAL_PROPERTY
 from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
-from deadletters.client.spool import Record, wrap_damaged
-from deadletters.common import typed_json
+from deadletters.client.spool import Record, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors.base import (
     Batch,
@@ -58,10 +58,27 @@ class CeleryConnector(Connector):
 
     def __init__(self, name: str, *, spool_dir: str | Path | None = None, **options: Any) -> None:
         super().__init__(name)
-        directory = Path(spool_dir or conf().journal_dir / f"spool-{name}")
-        self.capture = Capture(directory, conf().generation, Options(**options))
+        root = Path(spool_dir or conf().journal_dir / f"spool-{name}")
+        database = connections.settings[DEFAULT_DB_ALIAS]
+        parameters = database | database["OPTIONS"]
+        address = [str(parameters.get(key) or "") for key in ("HOST", "PORT", "NAME", "host", "service")]
+        directory = root / f"{name}.{hash_values(*address)}"
+        self.capture = Capture(directory, conf().generation, Options(**options), self.find_spools)
+
+    def find_spools(self) -> Iterator[tuple[Path, bool]]:
+        """Yield each spool with this connector's name or database, and whether the connector may take it over."""
+        own = self.capture.spool.directory
+        yield from (
+            (path, False) for path in own.parent.iterdir() if path.stem == own.stem or path.suffix == own.suffix
+        )
+        # Version 0.1.0 wrote to the parent directory, where only the brokers of the failures tell projects apart.
+        if any(scan_records(own.parent)):
+            brokers = (_read_broker(own.parent / (name + suffix)) for name, suffix in scan_records(own.parent))
+            addresses = {None, *get_broker_addresses(current_app), *self.capture.options.broker_aliases}
+            yield own.parent, all(broker in addresses for broker in brokers)
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:  # noqa: ARG002
+        self.capture.adopt_records()
         try:
             for batch in self.capture.spool.read_batches():
                 records = list(map(_parse, batch))
@@ -133,32 +150,16 @@ def _use_database() -> Iterator[None]:
             connection.close()
 
 
+def _read_broker(path: Path) -> str | None:
+    with suppress(OSError, ValueError, TypeError, KeyError, RecursionError):
+        return str(json.loads(read_own_file(path))["properties"][ORIGINAL_PROPERTY]["broker"])
+    return None
+
+
 def _parse(record: Record) -> ImportedMessage | Receipt | str:
     try:
-        return parse_record(record if "kind" in record else _upgrade(record))
+        return parse_record(record)
     except (ValueError, TypeError, KeyError):
         if isinstance(record.get("body"), str):  # It need not be JSON, so it must not be displayed as a string.
             record = {**record, "body": {"$base64": b64encode(record["body"].encode(errors="surrogatepass")).decode()}}
         return parse_record(wrap_damaged(record["record_id"], json.dumps(record).encode()))
-
-
-def _upgrade(record: Record) -> Record:
-    """Convert a record that was left in the spool by a version without the client."""
-    old = typed_json.decode(record)
-    if "success" in old:
-        return {**record, "kind": "success", "id": old["success"]}
-    if "receipt" in old:
-        return {**record, "kind": "receipt", "token": old["receipt"], "succeeded_at": old["succeeded_at"].isoformat()}
-    recovery = Recovery.from_headers(old["headers"], old["identity"])
-    return {
-        **{name: value for name, value in old.items() if name != "body"},
-        **(old["error_structure"] or {}),
-        **encode_body(old["body"]),
-        "kind": "failure",
-        "id": recovery.task_id if recovery else old["identity"],
-        "token": recovery and recovery.token,
-        "headers": record["headers"],
-        "properties": record["properties"],
-        "failed_at": old["failed_at"].isoformat(),
-        "worker": old["imported_from"],
-    }

@@ -31,7 +31,7 @@ def test_dashboard_that_never_answers_holds_up_no_task_and_loses_no_failure(depl
     project.wait_for_letter(failing)
 
 
-@pytest.mark.parametrize("token", ["a typo", f"dls_staging_{'0' * 48}"], ids=["malformed", "another source"])
+@pytest.mark.parametrize("token", ["a typo", f"dls_shop_{'0' * 48}"], ids=["malformed", "unknown"])
 def test_wrong_token_is_logged_once_and_the_failures_arrive_after_it_is_corrected(deploy, token):
     project = Project(deploy, Setup("solo", reporting="http"), variables={"DEADLETTERS_TOKEN": token})
     task_ids = [project.send("fail") for _ in range(2)]

@@ -13,19 +13,19 @@ from uuid import uuid4
 import pytest
 from celery import Celery, current_app
 from celery.app.trace import build_tracer
+from django.db import connections
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
 from deadletters.checks import check_celery_spool
 from deadletters.client.attempts import Attempt, ObservedTrace
 from deadletters.client.brokers import describe_broker
-from deadletters.common import typed_json
-from deadletters.connectors import TOKEN_HEADER, ConnectorError
+from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
 from deadletters.core.source_reasons import get_source_reason
 from deadletters.letters import services
-from deadletters.models import DeadLetter, MessageSuccess, Occurrence, RecoveryStatus
+from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import circuits
 from queues.core.outcomes import FailureReason
 from queues.models import OutboxMessage
@@ -316,7 +316,7 @@ def test_failures_are_imported_from_memory_if_the_spool_cannot_be_written(celery
 
 def test_a_file_that_a_killed_worker_left_incomplete_is_imported_as_bytes(celery):
     directory = celery.connector.capture.spool.directory
-    directory.mkdir()
+    directory.mkdir(parents=True)
     (directory / f"{10**18}-{uuid4().hex}.tmp").write_bytes(b'{"body": ')
     (directory / f"{9 * 10**18}-{uuid4().hex}.tmp").write_bytes(b"{")
 
@@ -326,36 +326,28 @@ def test_a_file_that_a_killed_worker_left_incomplete_is_imported_as_bytes(celery
     assert celery.count_unacknowledged() == 1
 
 
-def test_records_that_an_earlier_version_left_in_the_spool_are_imported(celery, lea):
-    directory, now = celery.connector.capture.spool.directory, datetime.now(UTC)
-    directory.mkdir()
-    failure = {
-        "body": b"[[1], {}, {}]",
-        "type": "shop.charge",
-        "identity": "task-1",
-        "destination": celery.queue.name,
-        "headers": {"id": "task-1", "task": "shop.charge", "sent": now},
-        "properties": {"content_type": "application/json", "content_encoding": "utf-8"},
-        "error": "ValueError: no",
-        "error_structure": {"subjects": [{"type": "order", "id": "1"}]},
-        "reason": 5,
-        "is_rejected": False,
-        "failed_at": now,
-        "attempts": 1,
-        "build": "1.0",
-        "imported_from": "celery@old",
-        "warnings": [],
-    }
-    (directory / f"{10**18 + 1}-{uuid4().hex}.json").write_text(json.dumps(typed_json.encode(failure)))
-    (letter,) = import_from_source()
-    assert (letter.origin["identity"], letter.subjects.get().id, letter.error_text) == ("task-1", "1", "ValueError: no")
+@pytest.mark.parametrize("is_own", [True, False])
+def test_a_spool_of_version_0_1_0_is_imported_unless_it_names_another_broker(celery, is_own):
+    directory = celery.connector.capture.spool.directory
+    celery.add_failures(1)
+    (path,) = directory.iterdir()
+    path = path.rename(directory.parent / path.name)
+    if not is_own:
+        path.write_text(path.read_text().replace("redis://", "amqp://"))
+    connector = CeleryConnector("source", spool_dir=directory.parent)
 
-    recover_and_drain(letter, lea)
-    (message,) = celery.consume()
-    assert (message.body, message.headers["sent"]) == (failure["body"], now)
-    receipt = {"receipt": message.headers[TOKEN_HEADER], "type": "shop.charge", "succeeded_at": datetime.now(UTC)}
-    (directory / f"{10**18 + 2}-{uuid4().hex}.json").write_text(json.dumps(typed_json.encode(receipt)))
-    (directory / f"{10**18 + 3}-{uuid4().hex}.json").write_text(json.dumps({"success": "task-2"}))
-    import_from_source()
+    run_import(connector)
 
-    assert (DeadLetter.objects.get().recovery_status, MessageSuccess.objects.count()) == (RecoveryStatus.RECOVERED, 1)
+    assert (DeadLetter.objects.exists(), path.exists()) == (is_own, not is_own)
+    assert connector.capture.uncertain_spools == ([] if is_own else [directory.parent])
+
+
+def test_the_spool_of_another_database_is_kept_and_reported(celery, monkeypatch):
+    directory = celery.connector.capture.spool.directory
+    celery.add_failures(1)
+    with monkeypatch.context() as patch:
+        patch.setitem(connections.settings["default"], "NAME", "staging")
+        staging = CeleryConnector("source", spool_dir=directory.parent)
+
+    assert (list(staging.fetch(None)), staging.capture.uncertain_spools) == ([], [directory])
+    assert len(import_from_source()) == 1

@@ -20,6 +20,7 @@ from kombu import Queue
 from deadletters.client import connect
 from deadletters.client.api import API
 from deadletters.client.capture import Capture, Options
+from deadletters.client.directories import SpoolLocation
 from deadletters.client.remote import RemoteDashboard
 from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
 from deadletters.common.failures.failure import Failure
@@ -116,7 +117,8 @@ class Service:
     """The client of one worker, whose steps the test takes one at a time."""
 
     def __init__(self, directory, url, token, queue, app=current_app, ca_file=None, **options):
-        self.queue, self.capture = queue, Capture(directory, "1.0", Options(**options))
+        location = SpoolLocation(app, str(directory), url, token)
+        self.queue, self.capture = queue, Capture(location.directory, "1.0", Options(**options), location.find_spools)
         self.dashboard = RemoteDashboard(API(url, token, ca_file), self.capture, app)
         self.app, self.hostname = app, "celery@test"
         self.reporter = Reporter(self.capture, self.dashboard, self)
@@ -221,6 +223,34 @@ def test_a_wrong_setting_gives_one_log_line_and_loses_nothing(start, caplog, cha
     assert (advice in line, "dls_" in line) == (True, False)
     start().step()
     assert list_identities() == [task_id]
+
+
+@pytest.mark.parametrize(("source", "changes"), [("billing", {"url": "http://127.0.0.1:1"}), ("staging", {})])
+def test_records_of_uncertain_ownership_are_reported_until_they_are_moved(start, caplog, source, changes):
+    other = start(token=f"dls_{source}_{'0' * 48}", **changes)
+    task_id = other.fail()
+    service = start()
+
+    service.step()
+    service.step()
+
+    (line,) = list_log_lines(caplog)
+    assert all(str(each.capture.spool.directory) in line for each in (service, other))
+    assert (line in SourceWorker.objects.get().warnings, list_identities()) == (True, [])
+    (path,) = other.capture.spool.directory.glob("*.json")
+    path.rename(service.capture.spool.directory / path.name)
+    service.step()
+    service.step()
+    assert (line in SourceWorker.objects.get().warnings, list_identities()) == (False, [task_id])
+
+
+def test_a_worker_whose_token_is_rejected_takes_over_nothing(start):
+    service = start()
+    service.fail()
+
+    assert start(token=f"dls_billing_{'0' * 48}").step()
+
+    assert service.capture.spool.has_records()
 
 
 def test_a_lasting_rate_limit_is_reported_in_place_of_an_earlier_error(start, proxy, caplog, monkeypatch):

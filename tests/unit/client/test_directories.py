@@ -1,61 +1,85 @@
-"""Which records a worker takes over from the directories of other tokens."""
+"""Which records a worker takes over from the other spools in its directory."""
 
 import pytest
 from celery import Celery
 
 from deadletters.client.capture import Capture, Options
-from deadletters.client.directories import adopt_records, choose_directory, mark_token
+from deadletters.client.directories import SpoolLocation
+from deadletters.client.spool import Spool
 
-
-@pytest.fixture
-def start(tmp_path):
-    def start_worker(source, *, name="shop", queue="default", answers=(), fails=False):
-        with Celery(name, broker="redis://127.0.0.1:1", set_as_current=False, fixups=[]) as app:
-            app.conf.task_default_queue = queue
-            token = f"dls_{source}_{'0' * 48}" if source else "a typo"
-            capture = Capture(choose_directory(app, str(tmp_path), token), "", Options())
-            capture.doubtful_spools = adopt_records(capture.spool, app)
-        for is_accepted in answers:
-            mark_token(capture.spool, is_accepted=is_accepted)
-        if fails:
-            capture.spool.add({"kind": "failure"})
-        return capture.spool.has_records(), any("another token" in text for text in capture.find_warnings())
-
-    return start_worker
-
-
+TOKEN, OTHER_TOKEN, SHIPPING_TOKEN = f"dls_billing_{'0' * 48}", f"dls_billing_{'1' * 48}", f"dls_shipping_{'2' * 48}"
 ADOPTED, REPORTED, IGNORED = (True, False), (False, True), (False, False)
+MARKER, OTHER_MARKER = "worker-d71b34299035e853-da542ac6e832d89b", f"worker-{'0' * 16}-{'0' * 16}"
+"""Files that version 0.1.0 has left for the default app of `start`, and for another app."""
+
+
+def start(root, *, url="https://letters", token=TOKEN, name="shop", broker="redis://broker", queue="celery"):
+    with Celery(name, set_as_current=False, fixups=[]) as app:
+        app.conf.update(broker_read_url=broker, task_default_queue=queue)
+        location = SpoolLocation(app, str(root), url, token)
+    return Capture(location.directory, "", Options(), location.find_spools)
+
+
+def adopt(capture):
+    capture.adopt_records()
+    return capture.spool.has_records(), bool(capture.uncertain_spools)
+
+
+CASES = {
+    "replica": ({}, ADOPTED),
+    "rotated token": ({"token": OTHER_TOKEN}, ADOPTED),
+    "rotated token and new queue": ({"token": OTHER_TOKEN, "queue": "mail"}, ADOPTED),
+    "rotated token and password": ({"token": OTHER_TOKEN, "broker": "redis://:old@broker"}, ADOPTED),
+    "malformed token": ({"token": "a typo"}, ADOPTED),
+    "corrected URL": ({"url": "https://typo"}, ADOPTED),
+    "moved broker": ({"broker": "redis://old"}, ADOPTED),
+    "staging with the same broker URL": ({"token": OTHER_TOKEN, "url": "https://staging"}, REPORTED),
+    "staging with the same dashboard URL": ({"token": OTHER_TOKEN, "broker": "redis://staging"}, REPORTED),
+    "staging with the same token": ({"url": "https://staging", "broker": "redis://staging"}, REPORTED),
+    "staging with a malformed token": ({"token": "a typo", "url": "https://staging"}, REPORTED),
+    "another queue with a malformed token": ({"token": "a typo", "queue": "mail"}, REPORTED),
+    "another source": ({"token": SHIPPING_TOKEN}, REPORTED),
+    "another source and app": ({"token": SHIPPING_TOKEN, "name": "shipping"}, IGNORED),
+    "another app with a malformed token": ({"token": "a typo", "name": "shipping"}, IGNORED),
+}
+
+
+@pytest.mark.parametrize(("earlier", "result"), CASES.values(), ids=CASES)
+def test_a_worker_adopts_the_spools_of_its_source_that_differ_in_one_setting(tmp_path, earlier, result):
+    start(tmp_path, **earlier).spool.add({"kind": "failure"})
+
+    assert adopt(start(tmp_path)) == result
+    assert len(list(tmp_path.glob("*/*.json"))) == 1
 
 
 @pytest.mark.parametrize(
-    ("earlier", "result"),
+    ("name", "markers", "result"),
     [
-        ({"source": None}, ADOPTED),
-        ({"source": "staging", "answers": [False]}, ADOPTED),
-        ({"source": "shipping", "answers": [True]}, IGNORED),
-        ({"source": "shipping", "answers": [False, True]}, IGNORED),
-        ({"source": "shipping", "answers": [True, False]}, REPORTED),
-        ({"source": "shipping"}, REPORTED),
-        ({"source": None, "name": "another app"}, IGNORED),
-        ({"source": None, "queue": "another queue"}, IGNORED),
+        ("billing", [MARKER], ADOPTED),
+        (f"_{MARKER}", [MARKER], ADOPTED),
+        ("billing", [MARKER, OTHER_MARKER], REPORTED),
+        ("billing", [OTHER_MARKER], REPORTED),
+        ("shipping", [MARKER], REPORTED),
+        ("shipping", [OTHER_MARKER], IGNORED),
     ],
-    ids=str,
 )
-def test_only_the_records_of_a_token_that_never_worked_are_adopted(start, earlier, result):
-    start(**earlier, fails=True)
+def test_a_spool_of_version_0_1_0_is_adopted_if_only_this_app_has_used_it(tmp_path, name, markers, result):
+    Spool(tmp_path / name, 1_000).add({"kind": "failure"})
+    for marker in markers:
+        (tmp_path / name / marker).touch()
 
-    assert start("billing") == result
+    assert adopt(start(tmp_path)) == result
 
 
-@pytest.mark.parametrize(("second", "result"), [({"queue": "mail"}, ADOPTED), ({"name": "another app"}, REPORTED)])
-def test_records_of_several_workers_are_adopted_only_if_they_have_one_app(start, second, result):
-    start("staging", answers=[False], fails=True)
-    start("staging", **second, answers=[False], fails=True)
+def test_a_record_that_another_service_has_just_written_is_not_reported(tmp_path):
+    capture = start(tmp_path)
 
-    assert start("billing") == result
+    start(tmp_path, token=SHIPPING_TOKEN).spool.add({"kind": "failure"})
+
+    assert adopt(capture) == IGNORED
 
 
 def test_the_root_can_be_in_the_home_directory(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
-    with Celery(broker="redis://127.0.0.1:1", set_as_current=False, fixups=[]) as app:
-        assert choose_directory(app, "~/spool", f"dls_billing_{'0' * 48}") == tmp_path / "spool" / "billing"
+
+    assert start("~/spool").spool.directory.parent == tmp_path / "spool"

@@ -136,7 +136,7 @@ def test_other_files_in_the_directory_are_left_alone(tmp_path):
     other.prepare_directory()
 
     spool.offer_refused(everything=True)
-    other.take_over(spool)
+    other.take_over(tmp_path)
 
     assert (list_ids(spool), spool.has_records()) == ([], False)
     assert {path.name for path in tmp_path.iterdir()} == {*names, "other"}
@@ -153,6 +153,65 @@ def test_only_a_record_that_the_broker_is_about_to_forget_waits_for_the_disk(tmp
     spool.sync()
     spool.sync()
     assert sizes == [2, 1]
+
+
+NOBODY = 65534
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="Only root can give files to another user.")
+
+
+@needs_root
+@pytest.mark.parametrize("part", ["root", "root/spool"])
+@pytest.mark.parametrize("is_link", [False, True])
+def test_a_path_that_another_user_has_prepared_is_neither_read_nor_written(tmp_path, part, is_link):
+    tmp_path.chmod(0o1777)
+    directory = tmp_path / "root/spool"
+    Spool(directory, 2**30).add(build_failure("planted"))
+    if is_link:
+        (tmp_path / part).symlink_to((tmp_path / part).rename(tmp_path / "target"))
+    os.lchown(tmp_path / part, NOBODY, NOBODY)
+    spool = Spool(directory, 2**30)
+    assert not spool.has_records()
+
+    spool.add(build_failure("own"))
+
+    assert (spool.count_unwritten(), len(list(directory.iterdir())), bool(spool.write_error)) == (1, 1, True)
+    with pytest.raises(PermissionError):
+        list_ids(spool)
+
+
+@pytest.mark.parametrize("mode", [0o777, 0o1777, 0o2775], ids=oct)
+def test_a_spool_on_a_shared_volume_is_made_private_again(tmp_path, mode):
+    directory = tmp_path / "spool"
+    Spool(directory, 2**30).add(build_failure(0))
+    tmp_path.chmod(mode)
+    directory.chmod(mode)
+
+    assert list_ids(Spool(directory, 2**30)) == ["0"]
+    assert (tmp_path.stat().st_mode & 0o7777, directory.stat().st_mode & 0o777) == (mode, 0o700)
+
+
+@needs_root
+def test_links_and_files_of_other_users_are_kept_but_not_sent(tmp_path):
+    spool = Spool(tmp_path / "spool", 2**30)
+    spool.add(build_failure("planted"))
+    os.chown(*spool.directory.iterdir(), NOBODY, NOBODY)
+    (tmp_path / "secret").write_text("{}")
+    for name in (f"{10**18}-{'0' * 32}.json", "spool-id"):
+        (spool.directory / name).symlink_to(tmp_path / "secret")
+
+    assert (list_ids(spool), spool.refused_count, spool.read_id()) == ([], 2, "")
+
+
+def test_taking_over_includes_refused_records_losses_and_the_id(tmp_path):
+    old, new = Spool(tmp_path / "old", 200), Spool(tmp_path / "new", 200)
+    old.add(build_failure("refused"))
+    old.add(build_failure("lost"))
+    old.set_aside(*next(old.read_batches()))
+    spool_id = old.read_id()
+
+    new.take_over(old.directory)
+
+    assert (list_ids(new), new.count_dropped(), new.read_id()) == (["refused"], 1, spool_id)
 
 
 def test_id_lasts_as_long_as_the_directory(tmp_path):
