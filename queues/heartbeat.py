@@ -25,7 +25,6 @@ import socket
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
-from copy import deepcopy
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
@@ -34,7 +33,7 @@ from uuid import UUID
 
 from celery.signals import worker_init, worker_ready, worker_shutdown
 from celery.worker import state
-from django.db import Error, connection
+from django.db import Error
 from django.db.models import Q
 from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
@@ -45,6 +44,7 @@ from queues.core.sources import SHORT_NAMES
 from queues.logs import get_logger
 from queues.models import ServiceInstance
 from queues.store import workers
+from queues.store.connections import use_unpooled_connection
 from queues.store.workers import Build, RunningMessage
 
 log = get_logger(__name__)
@@ -82,9 +82,7 @@ class CeleryWorker(threading.Thread):
         self.stopping = threading.Event()
 
     def run(self) -> None:
-        # A connection pool would keep its connections open, and the pool processes would inherit and share them.
-        connection.settings_dict = deepcopy(connection.settings_dict)
-        connection.settings_dict["OPTIONS"].pop("pool", None)
+        connection = use_unpooled_connection()
         seconds = 0.0
         while not self.stopping.wait(seconds):
             seconds = conf().instance_timeout_seconds / 3

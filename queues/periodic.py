@@ -14,16 +14,16 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 
-from django.db import DEFAULT_DB_ALIAS, Error, connection, connections
+from django.db import Error, connection, connections
 from django.db.models import Case, F, Q, Value, When
 from django.db.models.functions import Now
 
 from queues import schedule, wakeups
 from queues.conf import conf
-from queues.drainer.database import create_connection
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate
 from queues.models import DueWork
+from queues.store.connections import use_unpooled_connection
 
 log = get_logger(__name__)
 
@@ -226,7 +226,7 @@ def start_thread(function: Callable[[], object]) -> Future[None]:
 
     def run() -> None:
         try:
-            connections[DEFAULT_DB_ALIAS] = create_connection(pooled=False)
+            use_unpooled_connection()
             function()
         except Exception:
             log.exception("periodic_work_failed")

@@ -39,6 +39,7 @@ from deadletters.connectors.importing.records import parse_record
 from queues.conf import conf
 from queues.core.outcomes import Terminal
 from queues.masking.text import mask_and_truncate
+from queues.store.connections import use_unpooled_connection
 from queues.transports.kombu import borrow_publisher
 
 
@@ -137,10 +138,7 @@ class LocalDashboard:
 
 @contextmanager
 def _use_database() -> Iterator[None]:
-    # This process forks the pool's processes, which must inherit neither a connection nor a connection pool.
-    connection = connections[DEFAULT_DB_ALIAS]
-    options = {name: value for name, value in connection.settings_dict["OPTIONS"].items() if name != "pool"}
-    connection.settings_dict = {**connection.settings_dict, "OPTIONS": {"connect_timeout": 10, **options}}
+    connection = use_unpooled_connection()  # This process forks the worker's other processes.
     try:
         yield
     except (ConnectorError, Error) as error:

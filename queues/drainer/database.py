@@ -14,6 +14,7 @@ from deadletters.common.introspect import safe_isinstance
 from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
+from queues.store.connections import use_unpooled_connection
 
 _BUILD_RESET_SQL = """
 SELECT format('RESET ALL; SET role = %L', current_setting('role'))
@@ -50,7 +51,7 @@ def get_server_start() -> float:
         return time.time() - float(cursor.fetchone()[0])
 
 
-def create_connection(*, pooled: bool) -> Any:
+def create_pooled_connection() -> Any:
     """Return a new, unopened Django connection to the default database.
 
     Pooled connections share Django's connection pool. If the project configures that pool, its options apply.
@@ -58,9 +59,7 @@ def create_connection(*, pooled: bool) -> Any:
     """
     connection = connections.create_connection(DEFAULT_DB_ALIAS).copy()
     options = connection.settings_dict["OPTIONS"]
-    if not pooled:
-        options.pop("pool", None)
-    elif not options.get("pool"):
+    if not options.get("pool"):
         connection.settings_dict.update(CONN_MAX_AGE=0, CONN_HEALTH_CHECKS=True)
         options["pool"] = {
             "min_size": 0,
@@ -85,7 +84,7 @@ class Session:
         self.pooled = pooled
         self.keep_open = keep_open
         if pooled and not connections[DEFAULT_DB_ALIAS].settings_dict["OPTIONS"].get("pool"):
-            connections[DEFAULT_DB_ALIAS] = create_connection(pooled=True)
+            connections[DEFAULT_DB_ALIAS] = create_pooled_connection()
         self.connection = connections[DEFAULT_DB_ALIAS]
         self.other_connections = [other for other in connections.all() if other is not self.connection]
         self.is_nested = self.connection.in_atomic_block
@@ -146,7 +145,8 @@ class Session:
             if connection.connection is not None:
                 connection.connection.close()
             connection.close()
-            self.connection = connections[DEFAULT_DB_ALIAS] = create_connection(pooled=self.pooled)
+            self.connection = create_pooled_connection() if self.pooled else use_unpooled_connection()
+            connections[DEFAULT_DB_ALIAS] = self.connection
         elif connection.connection is not None:
             discard = "; CLOSE ALL; DISCARD TEMP; SELECT pg_advisory_unlock_all()" if self.pooled else ""
             try:

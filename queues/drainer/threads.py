@@ -9,11 +9,12 @@ from contextlib import suppress
 
 from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connection, connections
+from django.db import connection
 from kombu.utils import compat
 
 from queues.core.registry import MAX_CONCURRENCY
 from queues.drainer import database
+from queues.store.connections import use_unpooled_connection
 
 
 class Threads:
@@ -61,19 +62,19 @@ class Threads:
         if connection.connection is not None and not connection.is_usable():
             self.disconnect()
         if connection.connection is None:
-            connections[DEFAULT_DB_ALIAS] = database.create_connection(pooled=False)
+            use_unpooled_connection()
             self.reset_sql = database.build_reset_sql()
 
     def discard_broken_connections(self) -> None:
         """Check the pool's idle connections now. A worker would back off exponentially after each broken one."""
-        pool = database.create_connection(pooled=True).pool
+        pool = database.create_pooled_connection().pool
         if not pool.closed:
             pool.check()
 
     def disconnect(self) -> None:
         """Close this thread's connection and the pool. After a restart or a failover, all of them are stale."""
         connection.close()
-        database.create_connection(pooled=True).close_pool()
+        database.create_pooled_connection().close_pool()
 
     def close(self) -> None:
         """Close the connections and stop the threads. No drain may be running."""
