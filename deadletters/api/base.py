@@ -29,6 +29,7 @@ from deadletters.core.permissions import VIEW
 from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout
 from deadletters.filters import ListFilter
+from deadletters.reports.shapes import Shape
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.payloads import parse_members
@@ -48,11 +49,11 @@ class Operation:
         filters: Parses the query string into the method's `filters` argument. Without it, no parameter is allowed.
         body: Validates the request's body into the method's `data` argument.
         is_body_raw: The method reads the body itself, and `body` only documents it.
-        response: Documents the response or, with `filters`, the rows of the page.
+        response: Documents the response.
     """
 
     id: str
-    response: type[Serializer]
+    response: Shape | type[Serializer]
     permissions: Sequence[str] = ()
     needs_view: bool = True
     filters: type[ListFilter] | None = None

@@ -62,17 +62,9 @@ class Body(serializers.Serializer):
 
 
 class CommentBody(Body):
-    reason = serializers.CharField(
-        required=False, allow_blank=True, max_length=MAX_REASON, help_text="Deprecated. The older name of `comment`."
-    )
     comment = serializers.CharField(
         source="reason", required=False, allow_blank=True, max_length=MAX_REASON, help_text="For the audit log."
     )
-
-    def to_internal_value(self, data: Any) -> Any:
-        if isinstance(data, Mapping) and data.keys() >= {"comment", "reason"}:
-            raise serializers.ValidationError({"reason": [_("This is the older name of “comment”. Give only one.")]})
-        return super().to_internal_value(data)
 
 
 class VersionedBody(CommentBody):

@@ -22,6 +22,7 @@ from deadletters.core.exceptions import StaleChange, UnreadableBody, error_messa
 from deadletters.core.rights import SourceDenied
 from deadletters.core.timeouts import is_timeout
 from deadletters.erasure import services as erasure
+from deadletters.reports.shapes import List, Nested, Shape, Text
 from queues.core.json_text import dump_json
 from queues.logs import get_logger
 
@@ -40,6 +41,9 @@ STATE_CONFLICTS = {
 }
 """The codes of the services' validation errors that blame the state of a record rather than the request."""
 
+_FIELD_ERROR = Shape("FieldError", field=Text(null=True), message=Text())
+ERROR = Shape("Error", code=Text(), detail=Text(), errors=List(Nested(_FIELD_ERROR)))
+
 
 def json_response(data: Any, status: int = HTTPStatus.OK) -> HttpResponse:
     """Return JSON in which the numbers of payloads keep their exact digits."""
@@ -50,7 +54,7 @@ def json_response(data: Any, status: int = HTTPStatus.OK) -> HttpResponse:
 
 def error_response(status: int, code: str, detail: str, errors: Any = ()) -> HttpResponse:
     """Return an error. `errors` holds lists of messages by field, in which serializers can be nested."""
-    return json_response({"code": code, "detail": detail, "errors": list(_flatten(errors))}, status)
+    return json_response(ERROR.serialize(code=code, detail=detail, errors=_flatten(errors)), status)
 
 
 def invalid_response(status: int, errors: Any) -> HttpResponse:
@@ -126,4 +130,4 @@ def _flatten(errors: Any, path: tuple[str, ...] = ()) -> Iterator[dict[str, str 
         for nested in errors:
             yield from _flatten(nested, path)
     else:
-        yield {"field": ".".join(path) or None, "message": str(errors)}
+        yield _FIELD_ERROR.serialize(field=".".join(path) or None, message=str(errors))

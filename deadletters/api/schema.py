@@ -14,16 +14,31 @@ from drf_spectacular.generators import EndpointEnumerator, SchemaGenerator
 from drf_spectacular.openapi import AutoSchema
 from drf_spectacular.settings import spectacular_settings
 from drf_spectacular.utils import OpenApiParameter, OpenApiResponse
+from rest_framework import serializers
 from rest_framework.request import Request
 
-from deadletters.api import idempotency, shapes
+from deadletters.api import idempotency
 from deadletters.api.base import Endpoint, Operation
+from deadletters.api.responses import ERROR
 from deadletters.api.workers import WorkerOperation
 from deadletters.filters import SIZES
+from deadletters.reports import shapes
 
 READ_ERRORS = (400, 401, 403, 404, 503)
 WRITE_ERRORS = (*READ_ERRORS, 409, 411, 413, 415, 422)
 WORKER_ERRORS = (400, 401, 411, 413, 415, 422, 429, 503)
+
+_FIELD_CLASSES = {
+    shapes.Boolean: serializers.BooleanField,
+    shapes.Integer: serializers.IntegerField,
+    shapes.Text: serializers.CharField,
+    shapes.Id: serializers.UUIDField,
+    shapes.Time: serializers.DateTimeField,
+    shapes.Choice: serializers.ChoiceField,
+    shapes.Dict: serializers.DictField,
+    shapes.List: serializers.ListField,
+    shapes.Field: serializers.JSONField,
+}
 
 
 class OperationSchema(AutoSchema):
@@ -65,10 +80,10 @@ class OperationSchema(AutoSchema):
 
     def get_response_serializers(self) -> dict[int, OpenApiResponse]:
         shape: Any = self.operation.response
-        if self.operation.filters:
-            shape = _get_page_shape(shape)
+        if isinstance(shape, shapes.Shape):
+            shape = _describe_shape(shape)
         statuses = WRITE_ERRORS if self.operation.body else READ_ERRORS
-        errors = dict.fromkeys(WORKER_ERRORS if self.is_for_workers else statuses, shapes.Error)
+        errors = dict.fromkeys(WORKER_ERRORS if self.is_for_workers else statuses, _describe_shape(ERROR))
         return {
             int(status): OpenApiResponse(serializer, description=HTTPStatus(status).phrase)
             for status, serializer in {self.operation.status: shape, **errors}.items()
@@ -76,8 +91,21 @@ class OperationSchema(AutoSchema):
 
 
 @cache  # A component of the schema must always come from the same class.
-def _get_page_shape(row: type) -> type:
-    return type(f"{row.__name__}Page", (shapes.Page,), {"results": row(many=True)})
+def _describe_shape(shape: shapes.Shape) -> type:
+    fields = {name: _describe_field(field) for name, field in shape.fields.items()}
+    return type(shape.name, (serializers.Serializer,), fields)
+
+
+def _describe_field(field: shapes.Field) -> Any:
+    options: dict[str, Any] = {"allow_null": field.null, "help_text": field.help_text}
+    match field:
+        case shapes.Nested():
+            return _describe_shape(field.shape)(**options)
+        case shapes.List():
+            options["child"] = _describe_field(field.child)
+        case shapes.Choice():
+            options["choices"] = list(field.names.values())
+    return next(api for kind, api in _FIELD_CLASSES.items() if isinstance(field, kind))(**options)
 
 
 class Enumerator(EndpointEnumerator):

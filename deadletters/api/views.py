@@ -1,8 +1,6 @@
 """The API's endpoints. Each one calls a query or a service. The docstrings of the methods appear in the schema."""
 
-from collections.abc import Iterable
 from dataclasses import dataclass, field
-from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 from uuid import UUID
@@ -22,6 +20,7 @@ from deadletters.audit import queries as audit_queries
 from deadletters.connectors.importing import jsonlines, reporting
 from deadletters.core.permissions import PURGE, RECOVER, REPORT, TRIAGE
 from deadletters.erasure import services as erasure
+from deadletters.erasure.reports import ERASURE
 from deadletters.filters import (
     AuditFilter,
     CursorPage,
@@ -41,19 +40,19 @@ from deadletters.groups.queries.group_rows import build_rows
 from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS
-from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries import detail, listing
 from deadletters.models import DeadLetter, DeadLetterSubject, Note
 from deadletters.recovery import services as run_services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
-from deadletters.reports import export_audit, export_letters, export_queries, export_records
-from deadletters.reports.export_formats import format_time
+from deadletters.reports import export_queries
+from deadletters.reports.export_letters import NOTE, serialize_detail
+from deadletters.reports.export_records import GROUP, RUN, RUN_STATUS, serialize_group
 from deadletters.subjects import listing as subjects
 from deadletters.subjects.queries import get_subject_key
 from queues.core.exceptions import PayloadUnreadable
-from queues.masking.text import mask_subject, mask_text
+from queues.masking.text import mask_subject
 
 JSON = dict[str, Any]
 CAN_TRIAGE = (TRIAGE,)
@@ -88,24 +87,22 @@ class SubjectNoteFilter(NoteFilter):
 
 
 class LetterList(Endpoint):
-    @Operation(id="list_letters", filters=LetterFilter, response=shapes.LetterRow)
+    @Operation(id="list_letters", filters=LetterFilter, response=shapes.LETTER_PAGE)
     def get(self, _request: Request, filters: LetterFilter) -> JSON:
         """List dead letters, newest first."""
         page = listing.get_page(filters, now=timezone.now())
-        rows = (
-            {**export_letters.serialize_row(letter, with_payload=False), "version": letter.row_version}
-            for letter in export_queries.load_chunk(page.rows, with_payload=False)
-        )
-        return _serialize_page(page, rows) | {"skipped": list(page.skipped_messages)}
+        return shapes.LETTER_PAGE.serialize(page, rows=export_queries.load_chunk(page.rows, with_payload=False))
 
 
 class LetterDetail(Endpoint):
-    @Operation(id="get_letter", response=shapes.Letter)
+    @Operation(id="get_letter", response=shapes.LETTER)
     def get(self, _request: Request, dead_letter_id: UUID) -> JSON:
         """Read a letter with its history and masked payload."""
-        return _serialize_letter(dead_letter_id)
+        letter = detail.get_letter(dead_letter_id)
+        group = lookup.get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
+        return serialize_detail(letter) | shapes.get_triage_shape().serialize(letter, group_id=group and group.pk)
 
-    @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.Outcome)
+    @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.OUTCOME)
     def patch(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
         """Apply an action to a letter, or change its fields. The disposition `none` releases or reopens it.
 
@@ -121,7 +118,7 @@ class LetterDetail(Endpoint):
             reason=reason,
             row_version=version,
         )
-        return {"dead_letter_id": str(dead_letter_id), "outcome": "changed" if changes else "unchanged"}
+        return shapes.OUTCOME.serialize(dead_letter_id=dead_letter_id, outcome="changed" if changes else "unchanged")
 
 
 class LetterRecover(Endpoint):
@@ -129,7 +126,7 @@ class LetterRecover(Endpoint):
         id="recover_letter",
         permissions=(ACTIONS["recover"].permission,),
         body=bodies.RecoveryRequest,
-        response=shapes.Outcome,
+        response=shapes.OUTCOME,
         status=HTTPStatus.ACCEPTED,
     )
     def post(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON | HttpResponse:
@@ -138,37 +135,37 @@ class LetterRecover(Endpoint):
         if not recovery.is_sent:  # Raising an exception would roll back the audit entry.
             message = " ".join([_("The letter was not sent."), *recovery.warnings])
             return error_response(HTTPStatus.CONFLICT, recovery.result.value, message)
-        return {"dead_letter_id": str(dead_letter_id), "outcome": recovery.result.value}
+        return shapes.OUTCOME.serialize(dead_letter_id=dead_letter_id, outcome=recovery.result.value)
 
 
 class LetterNotes(Endpoint):
-    @Operation(id="list_letter_notes", filters=NoteFilter, response=shapes.Note)
+    @Operation(id="list_letter_notes", filters=NoteFilter, response=shapes.NOTE_PAGE)
     def get(self, _request: Request, dead_letter_id: UUID, filters: NoteFilter) -> JSON:
         """List a letter's notes, newest first."""
         return _list_notes(filters, dead_letter=DeadLetter.objects.only("pk").get(pk=dead_letter_id))
 
-    @Operation(id="add_letter_note", permissions=CAN_NOTE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
+    @Operation(id="add_letter_note", permissions=CAN_NOTE, body=bodies.NewNote, response=NOTE, status=CREATED)
     def post(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
         """Add a note to a letter."""
         note = services.add_note(dead_letter_id=dead_letter_id, text=data["text"], user=request.user)
-        return export_letters.serialize_note(note)
+        return NOTE.serialize(note)
 
 
 class GroupList(Endpoint):
-    @Operation(id="list_groups", filters=ErrorGroupFilter, response=shapes.Group)
+    @Operation(id="list_groups", filters=ErrorGroupFilter, response=shapes.GROUP_PAGE)
     def get(self, _request: Request, filters: GroupFilter) -> JSON:
         """List groups of letters that failed with the same error."""
         page = group_listing.get_page(filters, now=timezone.now())
-        return _serialize_page(page, map(export_records.serialize_group, page.rows))
+        return shapes.GROUP_PAGE.serialize(page, rows=map(serialize_group, page.rows))
 
 
 class GroupDetail(Endpoint):
-    @Operation(id="get_group", response=shapes.Group)
+    @Operation(id="get_group", response=GROUP)
     def get(self, _request: Request, group_id: UUID) -> JSON:
         """Read a group, or the group that it was merged into."""
         return _serialize_group(group_id)
 
-    @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=shapes.Group)
+    @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=GROUP)
     def patch(self, request: Request, group_id: UUID, data: JSON) -> JSON:
         """Assign, mute, hold or resolve a group. The state `fixed` also needs `deadletters.recover`."""
         reason, version = data.pop("reason", ""), data.pop("row_version", None)
@@ -177,46 +174,44 @@ class GroupDetail(Endpoint):
 
 
 class GroupNotes(Endpoint):
-    @Operation(id="list_group_notes", filters=NoteFilter, response=shapes.Note)
+    @Operation(id="list_group_notes", filters=NoteFilter, response=shapes.NOTE_PAGE)
     def get(self, _request: Request, group_id: UUID, filters: NoteFilter) -> JSON:
         """List a group's notes, newest first."""
         return _list_notes(filters, group=lookup.get_group(group_id))
 
-    @Operation(id="add_group_note", permissions=CAN_NOTE, body=bodies.NewNote, response=shapes.Note, status=CREATED)
+    @Operation(id="add_group_note", permissions=CAN_NOTE, body=bodies.NewNote, response=NOTE, status=CREATED)
     def post(self, request: Request, group_id: UUID, data: JSON) -> JSON:
         """Add a note to a group."""
         note = services.add_note(group_id=lookup.get_group(group_id).pk, text=data["text"], user=request.user)
-        return export_letters.serialize_note(note)
+        return NOTE.serialize(note)
 
 
 class SubjectList(Endpoint):
-    @Operation(id="list_subjects", filters=SubjectFilter, response=shapes.Subject)
+    @Operation(id="list_subjects", filters=SubjectFilter, response=shapes.SUBJECT_PAGE)
     def get(self, _request: Request, filters: SubjectFilter) -> JSON:
         """List the subjects with the most open letters. `q` is an ID or its prefix, and an exact match comes first."""
         page = subjects.get_page(filters)
-        return _serialize_page(page, map(export_records.serialize_subject, page.rows))
+        return shapes.SUBJECT_PAGE.serialize(page)
 
 
 class SubjectNotes(Endpoint):
-    @Operation(id="list_subject_notes", filters=SubjectNoteFilter, response=shapes.Note)
+    @Operation(id="list_subject_notes", filters=SubjectNoteFilter, response=shapes.NOTE_PAGE)
     def get(self, _request: Request, filters: SubjectNoteFilter) -> JSON:
         """List the notes of the subject that `type` and `id` name, newest first."""
         return _list_notes(filters, subject_key=_find_subject(filters.type, filters.id))
 
-    @Operation(
-        id="add_subject_note", permissions=CAN_NOTE, body=bodies.NewSubjectNote, response=shapes.Note, status=CREATED
-    )
+    @Operation(id="add_subject_note", permissions=CAN_NOTE, body=bodies.NewSubjectNote, response=NOTE, status=CREATED)
     def post(self, request: Request, data: JSON) -> JSON:
         """Add a note to a subject."""
         _find_subject(data["type"], data["id"])
         note = services.add_subject_note(
             subject_type=data["type"], subject_id=data["id"], text=data["text"], user=request.user
         )
-        return export_letters.serialize_note(note)
+        return NOTE.serialize(note)
 
 
 class SubjectErasure(Endpoint):
-    @Operation(id="erase_subject", permissions=[PURGE], body=bodies.ErasureRequest, response=shapes.Erasure)
+    @Operation(id="erase_subject", permissions=[PURGE], body=bodies.ErasureRequest, response=ERASURE)
     def post(self, request: Request, data: JSON) -> JSON:
         """Preview the erasure of a subject or, with `count`, perform it. Repeat that until `state` is `finished`."""
         reason = data.pop("reason", "")
@@ -226,35 +221,35 @@ class SubjectErasure(Endpoint):
 
 
 class RunList(Endpoint):
-    @Operation(id="list_runs", filters=RunFilter, response=shapes.Run)
+    @Operation(id="list_runs", filters=RunFilter, response=shapes.RUN_PAGE)
     def get(self, _request: Request, filters: RunFilter) -> JSON:
         """List recovery runs, newest first."""
         page = runs.list_runs(filters)
-        return _serialize_page(page, (export_records.serialize_run(row.run, row.totals) for row in page.rows))
+        return shapes.RUN_PAGE.serialize(page, rows=(RUN.serialize(row.run, totals=row.totals) for row in page.rows))
 
-    @Operation(id="prepare_run", permissions=CAN_RECOVER, body=bodies.NewRun, response=shapes.RunStatus, status=CREATED)
+    @Operation(id="prepare_run", permissions=CAN_RECOVER, body=bodies.NewRun, response=RUN_STATUS, status=CREATED)
     def post(self, request: Request, data: JSON) -> JSON:
         """Select letters for a run. Nothing is sent until the run is `ready` and you start it."""
         return _serialize_run(run_services.prepare(user=request.user, **data))
 
 
 class RunDetail(Endpoint):
-    @Operation(id="get_run", response=shapes.RunStatus)
+    @Operation(id="get_run", response=RUN_STATUS)
     def get(self, _request: Request, run_id: UUID) -> JSON:
         """Read a run's state and totals, and what it is waiting for."""
         return _serialize_run(run_id)
 
 
 class RunItems(Endpoint):
-    @Operation(id="list_run_items", filters=ItemFilter, response=shapes.RunItem)
+    @Operation(id="list_run_items", filters=ItemFilter, response=shapes.RUN_ITEM_PAGE)
     def get(self, _request: Request, run_id: UUID, filters: ItemFilter) -> JSON:
         """List the outcome of each letter in a run, in queue order."""
         page = runs.list_items(runs.get_run(run_id).pk, filters)
-        return _serialize_page(page, map(export_records.serialize_item, page.rows))
+        return shapes.RUN_ITEM_PAGE.serialize(page)
 
 
 class RunStart(Endpoint):
-    @Operation(id="start_run", permissions=CAN_RECOVER, body=bodies.RunStart, response=shapes.RunStatus)
+    @Operation(id="start_run", permissions=CAN_RECOVER, body=bodies.RunStart, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Start a run that is `ready`."""
         plan = Plan(**data.pop("plan", {}))
@@ -263,7 +258,7 @@ class RunStart(Endpoint):
 
 
 class RunPause(Endpoint):
-    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
+    @Operation(id="pause_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Pause a run. Letters in flight still complete."""
         run_services.pause(user=request.user, run_id=run_id, **data)
@@ -271,7 +266,7 @@ class RunPause(Endpoint):
 
 
 class RunResume(Endpoint):
-    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
+    @Operation(id="resume_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Resume a paused run."""
         run_services.resume(user=request.user, run_id=run_id, **data)
@@ -279,7 +274,7 @@ class RunResume(Endpoint):
 
 
 class RunEndWait(Endpoint):
-    @Operation(id="end_run_wait", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
+    @Operation(id="end_run_wait", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """End the wait in `waiting_for`. Letters without an outcome time out, and a late outcome still counts."""
         run_services.end_wait(user=request.user, run_id=run_id, **data)
@@ -287,7 +282,7 @@ class RunEndWait(Endpoint):
 
 
 class RunStop(Endpoint):
-    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.RunStatus)
+    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
         """Stop a run, or discard one that has not started. Unsent letters are skipped."""
         run_services.stop(user=request.user, run_id=run_id, **data)
@@ -295,14 +290,14 @@ class RunStop(Endpoint):
 
 
 class AuditList(Endpoint):
-    @Operation(id="list_audit_entries", filters=AuditFilter, response=shapes.AuditEntry)
+    @Operation(id="list_audit_entries", filters=AuditFilter, response=shapes.AUDIT_PAGE)
     def get(self, request: Request, filters: AuditFilter) -> JSON:
         """List audit entries, newest first.
 
         Entries about accounts, and the addresses and tokens of other users, need `deadletters.audit_accounts`.
         """
         page = audit_queries.get_page(filters, user=request.user, now=timezone.now())
-        return _serialize_page(page, map(export_audit.serialize_entry, page.rows))
+        return shapes.AUDIT_PAGE.serialize(page)
 
 
 class SourceLetters(Endpoint):
@@ -312,7 +307,7 @@ class SourceLetters(Endpoint):
         needs_view=False,
         body=bodies.Report,
         is_body_raw=True,
-        response=shapes.ReportOutcome,
+        response=shapes.REPORT_OUTCOME,
     )
     def post(self, request: Request, source: str) -> JSON:
         """Report a failed message to a webhook connector. Repeating a report has no effect."""
@@ -321,12 +316,12 @@ class SourceLetters(Endpoint):
         except (ValueError, PayloadUnreadable) as error:
             raise ValidationError(str(error)) from error
         stored = reporting.report_letter(user=request.user, source=source, message=message)
-        return {"dead_letter_id": str(stored.dead_letter_id), "outcome": stored.outcome.value}
+        return shapes.REPORT_OUTCOME.serialize(stored)
 
 
 class Receipts(Endpoint):
     @Operation(
-        id="confirm_recovery", permissions=[REPORT], needs_view=False, body=bodies.Receipt, response=shapes.Outcome
+        id="confirm_recovery", permissions=[REPORT], needs_view=False, body=bodies.Receipt, response=shapes.OUTCOME
     )
     def post(self, request: Request, data: JSON) -> JSON | HttpResponse:
         """Confirm that a redelivered message was processed, which makes its letter Recovered."""
@@ -334,44 +329,17 @@ class Receipts(Endpoint):
         if dead_letter_id is None:
             message = _("The receipt was recorded, but the letter has since failed again or been edited.")
             return error_response(HTTPStatus.CONFLICT, "superseded", message)
-        return {"dead_letter_id": str(dead_letter_id), "outcome": "recovered"}
-
-
-def _serialize_page(page: CursorPage[Any], rows: Iterable[JSON]) -> JSON:
-    return {
-        "results": list(rows),
-        "next": str(page.next) if page.next else None,
-        "truncated": page.truncated or page.is_indexing,
-    }
-
-
-def _serialize_letter(dead_letter_id: UUID) -> JSON:
-    letter = detail.get_letter(dead_letter_id)
-    group = lookup.get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
-    data = {
-        **export_letters.serialize_detail(letter),
-        "version": letter.row_version,
-        "group_id": group and str(group.pk),
-    }
-    for column in LetterTriageForm.base_fields:
-        data.setdefault(bodies.get_field_name(column), _serialize_value(getattr(letter, column)))
-    return data
-
-
-def _serialize_value(value: object) -> object:
-    if isinstance(value, datetime):
-        return format_time(value)
-    return mask_text(value) if isinstance(value, str) else value
+        return shapes.OUTCOME.serialize(dead_letter_id=dead_letter_id, outcome="recovered")
 
 
 def _serialize_group(group_id: UUID) -> JSON:
     (row,) = build_rows([lookup.get_group(group_id)], now=timezone.now())
-    return export_records.serialize_group(row)
+    return serialize_group(row)
 
 
 def _serialize_run(run_id: UUID) -> JSON:
     run = runs.get_run(run_id)
-    return export_records.serialize_run_status(run, runs.count_items(run_id), get_wait(run))
+    return RUN_STATUS.serialize(run, totals=runs.count_items(run_id), waiting_for=get_wait(run))
 
 
 def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
@@ -381,7 +349,7 @@ def _list_notes(filters: NoteFilter, **target: Any) -> JSON:
     fetched = list(queryset[: filters.size + 1])
     notes = fetched[: filters.size]
     cursor = NumberedCursor(at=notes[-1].written_at, position=notes[-1].pk) if len(fetched) > len(notes) else None
-    return _serialize_page(CursorPage(rows=notes, next=cursor), map(export_letters.serialize_note, notes))
+    return shapes.NOTE_PAGE.serialize(CursorPage(rows=notes, next=cursor))
 
 
 def _find_subject(subject_type: str, subject_id: str) -> UUID:

@@ -41,7 +41,7 @@ from deadletters.models.activity import ERASED
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import store
-from deadletters.reports.export_letters import serialize_note
+from deadletters.reports.export_letters import NOTE
 from deadletters.subjects.holds import IS_LEGALLY_HELD
 from deadletters.subjects.queries import get_subject_key
 from queues.core.json_text import dump_json
@@ -228,7 +228,7 @@ class Copies:
     def erase_responses_about(self, groups: Sequence[FailureGroup], notes: Sequence[Note]) -> int:
         """Erase the stored API responses that quote the samples of these groups, or these notes."""
         responses = IdempotencyKey.objects.all()
-        about_notes = responses.filter(content__in=[dump_json(serialize_note(note)) for note in notes])
+        about_notes = responses.filter(content__in=[dump_json(NOTE.serialize(note)) for note in notes])
         return _erase_responses([*filter_by_group(responses, "content", groups), *about_notes])
 
 

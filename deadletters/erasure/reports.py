@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any
 
 from django.contrib.postgres.aggregates import ArrayAgg
@@ -14,6 +14,7 @@ from deadletters.core.rights import AllowedSources
 from deadletters.erasure.steps import LETTER_TABLES, MAX_LISTED_LETTERS, list_searched_models
 from deadletters.models import DeadLetter, Erasure, LegalHold, OperatorAction, RecoveryStatus
 from deadletters.models.activity import NAME_PREFIX
+from deadletters.reports.shapes import Choice, Dict, Id, Integer, List, Nested, Shape, Text
 from deadletters.subjects.holds import IS_LEGALLY_HELD
 from queues.models import Stream, StreamBlock
 
@@ -83,6 +84,23 @@ ELSEWHERE = {
     "brokers": _("Messages in brokers and in other connected systems."),
 }
 
+_KEPT = Shape(
+    "Kept",
+    code=Text(),
+    count=Integer(null=True, help_text="Null if it is unknown."),
+    tables=List(Text()),
+    letters=List(Id(), help_text="The first few of the letters."),
+    explanation=Text("reason"),
+)
+ERASURE = Shape(
+    "Erasure",
+    state=Choice(["preview", "running", "finished"]),
+    letters=Integer(help_text="The letters that will be erased, or have been so far."),
+    remaining_letters=Integer(help_text="The subject's letters that will be kept, or are still stored."),
+    copies=Dict(Integer(), help_text="The erased copies. Empty without the reveal permission."),
+    kept=List(Nested(_KEPT), help_text="Empty while the erasure is running."),
+)
+
 
 @dataclass(frozen=True, kw_only=True)
 class Kept:
@@ -97,15 +115,7 @@ class Kept:
 
 @dataclass(frozen=True, kw_only=True)
 class ErasureReport:
-    """The preview, progress or result of an erasure.
-
-    Attributes:
-        state: "preview", "running" or "finished".
-        letters: The letters that will be erased, or have been so far.
-        copies: The numbers of erased copies, by the keys of `COPY_LABELS`. Empty without the reveal permission.
-        remaining_letters: The subject's letters that will be kept, or are still stored.
-        kept: Empty while the erasure is running.
-    """
+    """The preview, progress or result of an erasure. `ERASURE` describes the attributes."""
 
     state: str
     letters: int
@@ -118,8 +128,7 @@ class ErasureReport:
         return [(label, self.copies[name]) for name, label in COPY_LABELS.items() if name in self.copies]
 
     def as_json(self) -> dict[str, Any]:
-        report = asdict(self)
-        return report | {"kept": [{**kept, "explanation": kept["reason"]} for kept in report["kept"]]}
+        return ERASURE.serialize(self)
 
 
 def list_kept_letters(

@@ -12,12 +12,35 @@ from deadletters.audit import log, queries
 from deadletters.audit.descriptions import describe
 from deadletters.core import permissions
 from deadletters.filters import AuditFilter
-from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
+from deadletters.models import OperatorAction
+from deadletters.reports.export_formats import ExportFormat, stream_export
+from deadletters.reports.shapes import Field, Id, Integer, Masked, Shape, Text, Time
 from queues.core.json_text import RawJSON
 from queues.masking.documents import mask_json
 from queues.masking.text import mask_text
 
 MAX_ACTIONS = 100_000
+
+AUDIT_ENTRY = Shape(
+    "AuditEntry",
+    id=Integer("action.pk"),
+    at=Time("action.at"),
+    actor=Text("action.actor"),
+    actor_id=Text("action.actor_id"),
+    action=Text("action.action"),
+    description=Masked(lambda entry: _describe_in_english(entry.action)),
+    letter=Id("action.dead_letter_id", null=True),
+    group=Id("action.group_id", null=True),
+    run=Id("action.run_id", null=True),
+    message=Id("action.message_id", null=True),
+    before=Field(lambda entry: _mask_values(entry.before), null=True),
+    after=Field(lambda entry: _mask_values(entry.after), null=True),
+    comment=Masked("action.reason"),
+    erased_at=Time("action.erased_at", null=True, help_text="When a subject's ID was last erased from this entry."),
+    ip_address=Text("action.ip_address", null=True),
+    token_id=Text(lambda entry: entry.action.token_id or None, null=True),
+    token_name=Masked(lambda entry: entry.action.token_name or None, null=True),
+)
 
 
 def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any, now: datetime) -> Iterator[str]:
@@ -40,7 +63,7 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
     chunks = queries.iter_chunks(filters, MAX_ACTIONS, user=user, now=now)
     skipped = {"scan": f"Only the newest {queries.SCAN_LIMIT:,} were searched."}
     return stream_export(
-        ([serialize_entry(entry) for entry in chunk] for chunk in chunks),
+        ([AUDIT_ENTRY.serialize(entry) for entry in chunk] for chunk in chunks),
         file_format,
         noun="actions",
         description=description,
@@ -51,31 +74,9 @@ def export_actions(*, filters: AuditFilter, file_format: ExportFormat, user: Any
     )
 
 
-def serialize_entry(entry: queries.AuditEntry) -> dict[str, Any]:
-    """Return a masked entry for an export or the API."""
-    action = entry.action
+def _describe_in_english(action: OperatorAction) -> str:
     with translation.override(None):
-        description = describe(action)
-    return {
-        "id": action.pk,
-        "at": format_time(action.at),
-        "actor": action.actor,
-        "actor_id": action.actor_id,
-        "action": action.action,
-        "description": mask_text(description),
-        "letter": action.dead_letter_id and str(action.dead_letter_id),
-        "group": action.group_id and str(action.group_id),
-        "run": action.run_id and str(action.run_id),
-        "message": action.message_id and str(action.message_id),
-        "before": _mask_values(entry.before),
-        "after": _mask_values(entry.after),
-        "reason": mask_text(action.reason),
-        "erased_at": format_time(action.erased_at),
-        "ip_address": action.ip_address,
-        "token_id": action.token_id or None,
-        "token_name": mask_text(action.token_name) or None,
-        "comment": mask_text(action.reason),  # `reason` is its older name.
-    }
+        return describe(action)
 
 
 def _mask_values(text: str | None) -> RawJSON | None:

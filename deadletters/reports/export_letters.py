@@ -22,19 +22,114 @@ from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, r
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
 from deadletters.letters.tasks import describe_task
-from deadletters.models import DeadLetter, Note, Occurrence
+from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
 from deadletters.reports import export_queries
-from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
-from queues.core.json_text import RawJSON, dump_json
-from queues.masking.documents import MaskedJSON
+from deadletters.reports.export_formats import ExportFormat, stream_export
+from deadletters.reports.shapes import (
+    Boolean,
+    Choice,
+    Id,
+    Integer,
+    JSONText,
+    List,
+    Masked,
+    Nested,
+    Shape,
+    Text,
+    Time,
+    Truncated,
+)
+from queues.core.json_text import dump_json
 from queues.masking.text import Budget, mask_subject, mask_text
 
 MAX_LETTERS = 100_000
 
-_STATUS_NAMES: dict[int, str] = {value: name for name, value in STATUSES.items()}
-DISPOSITION_NAMES: dict[int, str] = {value: name for name, value in DISPOSITIONS.items()}
 _SOURCE_NAMES: dict[str, str] = {table: name for name, table in SOURCES.items()}
+
+NOTE = Shape("Note", at=Time("written_at"), by=Text("author"), text=Masked())
+LETTER_SUBJECT = Shape("LetterSubject", type=Masked(), id=Text(lambda subject: mask_subject(subject.type, subject.id)))
+OCCURRENCE = Shape(
+    "Occurrence",
+    number=Integer(),
+    at=Time("dead_lettered_at"),
+    build=Truncated("generation"),
+    cause=Truncated(),
+    reason=Text(lambda occurrence: reason_name(occurrence.failure_reason)),
+    error=Text("masked_error", null=True),
+    last_reported_error=Text("masked_last_error", null=True),
+    attempts=Integer(),
+    delays=Integer(),
+    recovery_sent_at=Time(null=True),
+    recovery_by=Truncated("recovery_actor", null=True),
+    recovery_outcome=Text("outcome", null=True),
+    skip_reason=Truncated(null=True),
+    recovery_ended_at=Time(null=True),
+)
+_PAYLOAD = Shape(
+    "Payload",
+    payload=JSONText("masked_payload.text", null=True),
+    payload_hidden=Text(null=True, help_text="Why all or part of the payload could not be processed."),
+    payload_is_decoded=Boolean("masked_payload.is_decoded", help_text="It is a view of bytes that are not JSON."),
+)
+_BASE_LETTER = Shape(
+    "BaseLetter",
+    dead_letter_id=Id("pk"),
+    message_id=Id("source_id"),
+    source=Truncated(lambda letter: _SOURCE_NAMES.get(letter.source_table, letter.source_table)),
+    type=Truncated("message_type"),
+    stream_id=Id(null=True),
+    destination=Truncated(null=True),
+    perspective=Truncated("perspective_name", null=True),
+    status=Choice(STATUSES, "recovery_status"),
+    disposition=Choice(DISPOSITIONS, "operator_disposition"),
+    owner=Truncated(null=True),
+    reason=Text(lambda letter: reason_name(letter.failure_reason)),
+    cause=Truncated(null=True),
+    attempts=Integer("attempts_when_dlq"),
+    delays=Integer("delays_when_dlq", null=True),
+    times_dead_lettered=Integer("occurrence_count"),
+    recoveries=Integer("recoveries_total"),
+    dead_lettered_at=Time(),
+    first_dead_lettered_at=Time(),
+    recovered_at=Time(null=True),
+    build=Truncated("generation"),
+    fingerprint=Text("error_fingerprint", null=True),
+    payload_bytes=Integer("envelope_bytes", null=True),
+)
+LETTER_ROW = Shape(
+    "LetterRow",
+    **_BASE_LETTER.fields,
+    error=Text("error_line", null=True, help_text="Only the first line."),
+    subjects=List(
+        Text(),
+        lambda letter: (":".join(LETTER_SUBJECT.serialize(subject).values()) for subject in letter.first_subjects),
+        help_text="The first subjects, as type:id.",
+    ),
+    more_subjects=Integer(lambda letter: letter.subject_count - len(letter.first_subjects)),
+    has_exact_bytes=Boolean(),
+    source_reason=Text(get_source_reason, null=True, help_text="The reason in the terms of Celery, RabbitMQ or SQS."),
+)
+LETTER = Shape(
+    "Letter",
+    **_BASE_LETTER.fields,
+    source_reason=LETTER_ROW.fields["source_reason"],
+    fingerprint_version=Integer("error_fingerprint_version", null=True),
+    original_message_id=Id("original_id", null=True),
+    sent_at=Time(null=True, help_text="When an inbox message or an event was stored."),
+    event_id=Id(null=True),
+    event_version=Integer(null=True),
+    error=Text("contents.error", null=True),
+    warnings=List(Masked(), DeadLetter.get_warnings, help_text="Read these before recovering the letter."),
+    detail=JSONText("masked_detail", null=True),
+    subjects=List(Nested(LETTER_SUBJECT), detail.get_subjects),
+    occurrences=List(Nested(OCCURRENCE)),
+    notes=List(Nested(NOTE), detail.get_notes),
+    call=Text(null=True, help_text="A task as a call with named arguments. Long values are shortened."),
+    metadata=JSONText("contents.metadata.text", null=True),
+    payload_version=Integer(lambda letter: letter.edited_version or 1),
+    **_PAYLOAD.fields,
+)
 
 
 def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: Any, now: datetime) -> Iterator[str]:
@@ -117,50 +212,14 @@ def export_payload(*, dead_letter_id: UUID, user: Any, reason: str) -> export_qu
     return payload
 
 
-def _serialize_common(letter: DeadLetter) -> dict[str, Any]:
-    return {
-        "dead_letter_id": str(letter.pk),
-        "message_id": str(letter.source_id),
-        "source": mask_field(_SOURCE_NAMES.get(letter.source_table, letter.source_table)),
-        "type": mask_field(letter.message_type),
-        "stream_id": letter.stream_id and str(letter.stream_id),
-        "destination": mask_field(letter.destination),
-        "perspective": mask_field(letter.perspective_name),
-        "status": _STATUS_NAMES[letter.recovery_status],
-        "disposition": DISPOSITION_NAMES[letter.operator_disposition],
-        "owner": mask_field(letter.owner),
-        "reason": reason_name(letter.failure_reason),
-        "cause": mask_field(letter.cause),
-        "attempts": letter.attempts_when_dlq,
-        "delays": letter.delays_when_dlq,
-        "times_dead_lettered": letter.occurrence_count,
-        "recoveries": letter.recoveries_total,
-        "dead_lettered_at": format_time(letter.dead_lettered_at),
-        "first_dead_lettered_at": format_time(letter.first_dead_lettered_at),
-        "recovered_at": format_time(letter.recovered_at),
-        "build": mask_field(letter.generation),
-        "fingerprint": letter.error_fingerprint,
-        "payload_bytes": letter.envelope_bytes,
-    }
-
-
 def serialize_row(letter: Any, *, with_payload: bool) -> dict[str, Any]:
     """Serialize a letter annotated by `export_queries.iter_chunks`."""
-    row = {
-        **_serialize_common(letter),
-        "error": letter.error_line,
-        "subjects": [
-            f"{mask_text(subject.type)}:{mask_subject(subject.type, subject.id)}" for subject in letter.first_subjects
-        ],
-        "more_subjects": letter.subject_count - len(letter.first_subjects),
-        "has_exact_bytes": letter.has_exact_bytes,
-        "source_reason": get_source_reason(letter),
-    }
+    row = LETTER_ROW.serialize(letter)
     if not with_payload:
         return row
     if (payload := export_queries.mask_listed_payload(letter)) is None:
         return row | {"payload": None, "payload_omitted": "The payload is too large. Export this letter separately."}
-    return row | _serialize_payload(payload)
+    return row | _PAYLOAD.serialize(masked_payload=payload, payload_hidden=payload.hidden_reason or None)
 
 
 def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
@@ -168,57 +227,23 @@ def serialize_detail(letter: DeadLetter) -> dict[str, Any]:
     contents, budget = mask_letter(letter), Budget()
     sent_at, event_id, event_version = detail.get_delivery(letter)
     task = describe_task(letter.message_type, contents)
-    return {
-        **_serialize_common(letter),
-        "source_reason": get_source_reason(letter),
-        "fingerprint_version": letter.error_fingerprint_version,
-        "original_message_id": letter.original_id and str(letter.original_id),
-        "sent_at": format_time(sent_at),
-        "event_id": event_id and str(event_id),
-        "event_version": event_version,
-        "error": contents.error,
-        "warnings": [mask_text(warning) for warning in letter.get_warnings()],
-        "detail": None if contents.detail.value is None else RawJSON(contents.detail.text),
-        "subjects": [
-            {"type": mask_text(subject.type), "id": mask_subject(subject.type, subject.id)}
-            for subject in detail.get_subjects(letter)
-        ],
-        "occurrences": [_serialize_occurrence(occurrence, budget) for occurrence in detail.get_occurrences(letter)],
-        "notes": [serialize_note(note) for note in detail.get_notes(letter)],
-        "call": task and task.call,
-        "metadata": RawJSON(contents.metadata.text),
-        "payload_version": letter.edited_version or 1,
-        **_serialize_payload(contents.payload),
-    }
-
-
-def _serialize_payload(payload: MaskedJSON) -> dict[str, Any]:
-    return {
-        "payload": RawJSON(payload.text),
-        "payload_hidden": payload.hidden_reason or None,
-        "payload_is_decoded": payload.is_decoded,
-    }
-
-
-def serialize_note(note: Note) -> dict[str, Any]:
-    """Serialize a note, with its text masked."""
-    return {"at": format_time(note.written_at), "by": note.author, "text": mask_text(note.text)}
-
-
-def _serialize_occurrence(occurrence: Occurrence, budget: Budget) -> dict[str, Any]:
-    return {
-        "number": occurrence.number,
-        "at": format_time(occurrence.dead_lettered_at),
-        "build": mask_field(occurrence.generation),
-        "cause": mask_field(occurrence.cause),
-        "reason": reason_name(occurrence.failure_reason),
-        "error": mask_field(occurrence.error_text, budget),
-        "last_reported_error": mask_field(occurrence.last_reported_error, budget),
-        "attempts": occurrence.attempts,
-        "delays": occurrence.delays,
-        "recovery_sent_at": format_time(occurrence.recovery_sent_at),
-        "recovery_by": mask_field(occurrence.recovery_actor),
-        "recovery_outcome": occurrence.outcome,
-        "skip_reason": mask_field(occurrence.skip_reason),
-        "recovery_ended_at": format_time(occurrence.recovery_ended_at),
-    }
+    occurrences = [
+        OCCURRENCE.serialize(
+            occurrence,
+            masked_error=mask_field(occurrence.error_text, budget),
+            masked_last_error=mask_field(occurrence.last_reported_error, budget),
+        )
+        for occurrence in detail.get_occurrences(letter)
+    ]
+    return LETTER.serialize(
+        letter,
+        contents=contents,
+        sent_at=sent_at,
+        event_id=event_id,
+        event_version=event_version,
+        occurrences=occurrences,
+        call=task and task.call,
+        masked_detail=None if contents.detail.value is None else contents.detail.text,
+        masked_payload=contents.payload,
+        payload_hidden=contents.payload.hidden_reason or None,
+    )

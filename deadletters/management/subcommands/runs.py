@@ -28,7 +28,7 @@ from deadletters.recovery import services
 from deadletters.recovery.progress import DISPLAY_ORDER, STATE_LABELS, Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import Wait, get_wait
-from deadletters.reports.export_records import serialize_item, serialize_run, serialize_run_status
+from deadletters.reports.export_records import RUN, RUN_ITEM, RUN_STATUS
 from queues.masking.text import mask_text
 
 MAX_ROWS = 1_000_000
@@ -76,7 +76,7 @@ def handle_list(context: Context) -> int:
     for row in islice(rows, get_limit(context.options)):
         run, progress = row.run, describe_progress(row.run, row.totals)
         line = f"{run.run_id}  {run.created_at:%Y-%m-%d %H:%M:%S}  {run.state:<8}  {run.scope_label}: {progress}"
-        context.write_result(serialize_run(run, row.totals), line)
+        context.write_result(RUN.serialize(run, totals=row.totals), line)
     return SUCCESS
 
 
@@ -91,7 +91,11 @@ def handle_show(context: Context) -> int:
     lines += [f"  Warning: {mask_text(warning)}" for warning in run.warnings]
     if new_matches := runs.count_new_matches(run):
         lines.append(f"  Newer matching letters, not included in this run: {new_matches:,}")
-    result = {**serialize_run_status(run, totals, wait), "reasons": reasons, "new_matches": new_matches}
+    result = {
+        **RUN_STATUS.serialize(run, totals=totals, waiting_for=wait),
+        "reasons": reasons,
+        "new_matches": new_matches,
+    }
     context.write_result(result, "\n".join(lines))
     return SUCCESS
 
@@ -102,7 +106,7 @@ def handle_items(context: Context) -> int:
     items = _iter_rows(partial(runs.list_items, run.run_id), get_filter(context.options, ItemFilter))
     for item in islice(items, get_limit(context.options)):
         line = f"{item.dead_letter_id}  {item.state:<18}  {item.reason_message}".rstrip()
-        context.write_result(serialize_item(item), line)
+        context.write_result(RUN_ITEM.serialize(item), line)
     return SUCCESS
 
 
@@ -130,7 +134,7 @@ def write_run(context: Context, run_id: UUID) -> None:
     """Print the current state of a run."""
     run, totals = runs.get_run(run_id), runs.count_items(run_id)
     wait = get_wait(run)
-    context.write_result(serialize_run_status(run, totals, wait), _format_run(run, totals, wait))
+    context.write_result(RUN_STATUS.serialize(run, totals=totals, waiting_for=wait), _format_run(run, totals, wait))
 
 
 def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:

@@ -140,7 +140,7 @@ def spread_subject(lead, settings, subject_id):
         "subjects/notes/": {"type": "customer", "id": subject_id, "text": f"{NAME} has moved"},
         f"letters/{other.pk}/notes/": {"text": f"Same as {mention.lower()}"},
         f"groups/{get_letter_group(first).pk}/notes/": {"text": f"See ?{urlencode({'subject': subject})}"},
-        "runs/": {"filter": {"subject": subject}, "reason": f"For {mention}"},
+        "runs/": {"filter": {"subject": subject}, "comment": f"For {mention}"},
     }.items():
         assert api.post(path, data, **{"Idempotency-Key": path}).status_code == 201
     group_path = f"groups/{get_letter_group(first).pk}/"
@@ -191,7 +191,7 @@ def test_erased_subject_is_in_no_table(lead, settings, subject_id):
     assert OutboxMessage.objects.count() == alerts
 
     run_count = RecoveryRun.objects.count()
-    body = {"filter": {"subject": f"customer:{subject_id}"}, "reason": f"For customer {subject_id}"}
+    body = {"filter": {"subject": f"customer:{subject_id}"}, "comment": f"For customer {subject_id}"}
     repeat = api.post("runs/", body, **{"Idempotency-Key": "runs/"})
     assert (repeat.status_code, RecoveryRun.objects.count()) == (201, run_count)
     assert api.get(f"runs/{repeat.json()['run_id']}/").status_code == 200

@@ -133,7 +133,7 @@ def test_matching_letters_are_recovered_in_a_run(fail_messages, flaky):
     assert result.code == 0, result.err
     (summary,) = parse_json_lines(result)
     assert (summary["state"], summary["letters"], summary["totals"]["recovered"]) == ("finished", 7, 7)
-    assert (summary["plan"]["canary"], summary["reason"]) == (2, "fixed")
+    assert (summary["plan"]["canary"], summary["comment"]) == (2, "fixed")
     assert "7 letters" in result.err
     assert "test.Flaky 7" in result.err
     assert set(DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).values_list("pk", flat=True)) == {

@@ -20,10 +20,9 @@ from tests.support.workers import database_url
 OPEN_LETTERS = {"filter": {"status": "open"}}
 
 
-@pytest.mark.parametrize("field", ["comment", "reason"])
-def test_letter_is_triaged_and_audited(api, letter, field):
+def test_letter_is_triaged_and_audited(api, letter):
     path = f"letters/{letter.pk}/"
-    changes = {"owner": "olga", "disposition": "hold", field: "Waiting", "version": api.get(path).json()["version"]}
+    changes = {"owner": "olga", "disposition": "hold", "comment": "Waiting", "version": api.get(path).json()["version"]}
 
     assert api.patch(path, changes).status_code == 200
 

@@ -7,7 +7,6 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from drf_spectacular.generators import SchemaGenerator
 
-from deadletters.api import shapes
 from deadletters.groups import refingerprint
 from deadletters.models import FailureGroup, Note
 from tests.support.api import get_invalid_fields
@@ -81,7 +80,7 @@ def test_payload_keeps_its_digits(api):
 
 
 @pytest.fixture
-def records(api) -> dict[str, type]:
+def records(api) -> dict[str, str]:
     """Put a secret in every kind of record. Return the paths that show them, with their documented shapes."""
     text = f"password={SECRET}"
     letter = create_letter(
@@ -101,17 +100,17 @@ def records(api) -> dict[str, type]:
     api.post(f"groups/{group.pk}/notes/", {"text": text})
     api.post("subjects/notes/", {"type": "order", "id": "1", "text": text})
     return {
-        "letters/": shapes.LetterRow,
-        f"letters/{letter.pk}/": shapes.Letter,
-        f"letters/{letter.pk}/notes/": shapes.Note,
-        "groups/": shapes.Group,
-        f"groups/{group.pk}/": shapes.Group,
-        f"groups/{group.pk}/notes/": shapes.Note,
-        "subjects/": shapes.Subject,
-        "subjects/notes/?type=order&id=1": shapes.Note,
-        "runs/": shapes.Run,
-        f"runs/{run.pk}/": shapes.RunStatus,
-        f"runs/{run.pk}/items/": shapes.RunItem,
+        "letters/": "LetterRow",
+        f"letters/{letter.pk}/": "Letter",
+        f"letters/{letter.pk}/notes/": "Note",
+        "groups/": "Group",
+        f"groups/{group.pk}/": "Group",
+        f"groups/{group.pk}/notes/": "Note",
+        "subjects/": "Subject",
+        "subjects/notes/?type=order&id=1": "Note",
+        "runs/": "Run",
+        f"runs/{run.pk}/": "RunStatus",
+        f"runs/{run.pk}/items/": "RunItem",
     }
 
 
@@ -124,9 +123,10 @@ def test_responses_are_masked_and_uncached(api, records):
 
 
 def test_responses_have_the_documented_fields(api, records):
+    schemas = api.get("schema/").json()["components"]["schemas"]
     for path, shape in records.items():
         data = api.get(path).json()
-        assert data.get("results", [data])[0].keys() == shape().fields.keys(), path
+        assert data.get("results", [data])[0].keys() == schemas[shape]["properties"].keys(), path
 
 
 def test_guess_at_a_masked_subject_is_not_confirmed(api):

@@ -282,7 +282,7 @@ def test_csv_export_neutralizes_formulas(page):
     content = page.get("/audit/export.csv", {"actor": "vera"}).getvalue().decode()
 
     header, row, footer = csv.reader(io.StringIO(content))
-    assert row[header.index("reason")] == "'=cmd"
+    assert row[header.index("comment")] == "'=cmd"
     assert AuditFilter(actor="vera").describe() in footer[0]
 
 

@@ -50,7 +50,7 @@ def test_api_saves_returns_and_documents_zero(letter):
     api.client.patch(f"/api/v1/letters/{letter.pk}/", {COLUMN: 0}, "application/json")
 
     assert api.get(f"letters/{letter.pk}/").json()[COLUMN] == 0
-    assert COLUMN in shapes.Letter().fields
+    assert COLUMN in shapes.get_triage_shape().fields
 
 
 @pytest.mark.parametrize(("value", "expected"), [("0", False), ("false", False), (False, False), ("1", True)])

@@ -59,7 +59,7 @@ def test_page_continues_an_unfinished_erasure(lead, monkeypatch):
 def test_subject_under_a_legal_hold_cannot_be_erased(lead):
     create_letter(subjects=ORDER)
     LegalHold.objects.create(subject_type="order", subject_id="42", reason="lawsuit", placed_by="lea")
-    body = {"type": "order", "id": "42", "count": 1, "reason": "request"}
+    body = {"type": "order", "id": "42", "count": 1, "comment": "request"}
 
     assert not select(lead.get(URL), "#erasure form")
     assert lead.post(URL, body).status_code == 409
@@ -71,11 +71,11 @@ def test_api_previews_and_then_erases():
     create_letter(subjects=ORDER)
     post, body = partial(APIClient("Leads").post, "subjects/erasure/"), {"type": "order", "id": "42"}
 
-    preview = post({**body, "reason": "request"}).json()
+    preview = post({**body, "comment": "request"}).json()
     assert (preview["state"], preview["letters"]) == ("preview", 1)
     assert get_invalid_fields(post({**body, "count": 1})) == ["comment"]
-    assert post({**body, "count": 0, "reason": "request"}).status_code == 409
+    assert post({**body, "count": 0, "comment": "request"}).status_code == 409
     assert DeadLetter.objects.exists()
 
-    report = post({**body, "count": 1, "reason": "request"}).json()
+    report = post({**body, "count": 1, "comment": "request"}).json()
     assert (report["state"], report["letters"], report["remaining_letters"]) == ("finished", 1, 0)

@@ -1,0 +1,121 @@
+"""Declare JSON objects for the API, the exports and the command line.
+
+A shape produces an object, and `deadletters.api.schema` describes it from the same fields. REST framework's serializers
+cannot do this, because only the API may depend on it.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import reduce
+from typing import Any
+
+from deadletters.payloads.letters import mask_field
+from deadletters.reports.export_formats import format_time
+from queues.core.json_text import RawJSON
+from queues.masking.text import mask_text
+
+Source = str | Callable[[Any], Any]
+
+
+class Field:
+    """A member of an object. This base class holds any JSON value.
+
+    Args:
+        source: A dotted path of attributes, or a function of the instance. Defaults to the field's name.
+        null: The value can be None, which is never converted.
+        help_text: The description in the schema.
+    """
+
+    def __init__(self, source: Source = "", *, null: bool = False, help_text: str | None = None) -> None:
+        self.source, self.null, self.help_text = source, null, help_text
+
+    def convert(self, value: Any) -> Any:
+        return value
+
+
+class Shape:
+    """A JSON object, with its name in the schema. The order of the fields is that of the columns in a CSV export."""
+
+    def __init__(self, name: str, /, **fields: Field) -> None:
+        self.name, self.fields = name, fields
+
+    def serialize(self, instance: Any = None, /, **values: Any) -> dict[str, Any]:
+        """Return the object for an instance. `values` add to its attributes, or replace them."""
+        data = {}
+        for name, field in self.fields.items():
+            if callable(field.source):
+                value = field.source(instance)
+            else:
+                first, *rest = (field.source or name).split(".")
+                value = reduce(getattr, rest, values[first] if first in values else getattr(instance, first))
+            data[name] = None if value is None else field.convert(value)
+        return data
+
+
+class Boolean(Field):
+    pass
+
+
+class Integer(Field):
+    pass
+
+
+class Text(Field):
+    """Text that cannot contain a secret, or has been masked already."""
+
+
+class Masked(Text):
+    convert = staticmethod(mask_text)
+
+
+class Truncated(Text):
+    """Text from another system, which is masked and then truncated."""
+
+    convert = staticmethod(mask_field)
+
+
+class Id(Field):
+    convert = staticmethod(str)
+
+
+class Time(Field):
+    convert = staticmethod(format_time)
+
+
+class JSONText(Field):
+    convert = staticmethod(RawJSON)
+
+
+class Choice(Field):
+    """One of some names. If they are a mapping, the instance has one of its values."""
+
+    def __init__(self, choices: Iterable[str], source: Source = "", **options: Any) -> None:
+        super().__init__(source, **options)
+        self.names = {choices[name] if isinstance(choices, Mapping) else name: str(name) for name in choices}
+
+    def convert(self, value: Any) -> Any:
+        return self.names.get(value, value)
+
+
+class List(Field):
+    def __init__(self, child: Field, source: Source = "", **options: Any) -> None:
+        super().__init__(source, **options)
+        self.child = child
+
+    def convert(self, value: Any) -> Any:
+        return [self.child.convert(item) for item in value]
+
+
+class Dict(List):
+    def convert(self, value: Any) -> Any:
+        return {key: self.child.convert(item) for key, item in value.items()}
+
+
+class Nested(Field):
+    """Another shape. The value is an instance, or the result of that shape's `serialize`."""
+
+    def __init__(self, shape: Shape, source: Source = "", **options: Any) -> None:
+        super().__init__(source, **options)
+        self.shape = shape
+
+    def convert(self, value: Any) -> Any:
+        return value if isinstance(value, dict) else self.shape.serialize(value)
