@@ -35,7 +35,7 @@ class SpoolLocation:
 
     def find_spools(self) -> Iterator[tuple[Path, bool]]:
         """Yield each spool that has the worker's source or app, and whether the worker owns it."""
-        for path in self.directory.parent.iterdir():
+        for path in filter(os.path.isdir, self.directory.parent.iterdir()):
             source, *hashes = path.name.split(".")
             if len(hashes) == len(self.hashes):
                 app_hashes = {hashes[-1]}

@@ -154,12 +154,9 @@ class Spool:
 
     def mark_dropped_as_reported(self) -> None:
         """Keep counting the lost records in this process, but not in the next."""
-        self._take_dropped(self.directory)
-
-    def _take_dropped(self, directory: Path) -> None:
         with suppress(OSError):
             self.prepare_directory()
-            path = (directory / _DROPPED).rename(self.directory / uuid4().hex)
+            path = (self.directory / _DROPPED).rename(self.directory / uuid4().hex)
             self._dropped_count += path.stat().st_size
             path.unlink()
 
@@ -287,7 +284,8 @@ class Spool:
                     if (path := directory / (name + suffix)).lstat().st_uid == os.geteuid():
                         path.rename(self.directory / (name + _WAITING))
                         has_moved = True
-            self._take_dropped(directory)
+            with suppress(FileNotFoundError):
+                (directory / _DROPPED).rename(self.directory / _DROPPED)
             if has_moved:  # The ID tells the dashboard that these records have a worker again.
                 (directory / _ID).rename(self.directory / _ID)
 
