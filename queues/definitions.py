@@ -98,9 +98,10 @@ class Definition(NamedTuple):
 
     def is_up_to_date(self, objects: Iterable[Installed]) -> bool:
         """Return True if one of the objects was created from this definition and has not been changed since."""
+        expected = (self.comment, self.body, True)
         for installed in objects:
             comment, _, printed = installed.comment.rpartition(" ")
-            if (comment, installed.body, installed.is_enabled) == (self.comment, self.body, True):
+            if (comment, installed.body, installed.is_enabled) == expected:
                 # Another major version, after pg_upgrade, may print the same object differently.
                 return printed == installed.printed or printed.split(":")[0] != installed.printed.split(":")[0]
         return False
