@@ -15,6 +15,9 @@
 .DEFAULT_GOAL := run
 .PHONY: run test test-all test-celery celery-oldest lint bench soak recovery clean system-packages rabbitmq4
 
+# Without cached bytecode, each of the processes that the tests start would compile the whole project.
+unexport PYTHONDONTWRITEBYTECODE
+
 PYTHONS = python3 python3.14 python3.13 python3.12 python3.11
 PY = .venv/bin/python
 SERVICES = $(PY) -m deadletters.standalone services --

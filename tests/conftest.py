@@ -5,18 +5,25 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import pytest
-from django.db import OperationalError, connection
+from django.contrib.contenttypes.models import ContentType
+from django.db import OperationalError, connection, transaction
 from django.test import TransactionTestCase
 from psycopg import errors
 
 from queues.core.registry import Registry, registry
-from queues.models import DeadLetterSubscription, PerspectiveSubscription
 
 _USED_TABLES_SQL = """
 SELECT relname FROM pg_class
  WHERE relnamespace = current_schema()::regnamespace AND relkind = 'r' AND pg_relation_size(oid) > 0
 """
-_CHECKSUM_SQL = "SELECT '{0}', (SELECT coalesce(sum(hashtextextended(t::text, 0)), 0) FROM {0} t)"
+_DUMP_SQL = "SELECT '{0}', json_agg(t ORDER BY t::text)::text FROM {0} t"
+_LOAD_SQL = "DELETE FROM {0}; INSERT INTO {0} SELECT * FROM json_populate_recordset(NULL::{0}, %s)"
+
+
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """Leave only the first case of a sweep to `make test`."""
+    if item.get_closest_marker("sweep") and any(item.callspec.indices.values()):
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_finish() -> None:
@@ -34,34 +41,23 @@ def handlers() -> Iterator[Registry]:
 
 @pytest.fixture(scope="session")
 def django_db_setup(django_db_setup: None, django_db_blocker: Any) -> Iterator[None]:
-    """Truncate only the used tables after a transactional test, because a full flush is slower than most tests.
+    """After a transactional test, empty the tables that it used and put back the rows that `migrate` created.
 
-    If the test changed rows that `migrate` creates, fall back to the flush, which recreates them.
+    Django's flush would take longer than most tests.
     """
     with django_db_blocker.unblock():
-        subscriptions = _get_subscriptions()
-        baseline = dict(_get_checksums(_get_used_tables()))
+        initial_rows = _dump_rows(_get_used_tables())
         connection.close()
-    flush = TransactionTestCase._fixture_teardown
+    initial_rows = {table: rows for table, rows in initial_rows.items() if rows}
 
-    def restore(case: TransactionTestCase) -> None:
-        _truncate(_get_used_tables() - baseline.keys())
-        for model, keys in subscriptions.items():
-            model.objects.exclude(pk__in=keys).delete()
-        if _get_checksums(baseline) != baseline:
-            flush(case)
-            baseline.update(_get_checksums(baseline))
-            subscriptions.update(_get_subscriptions())
+    def restore(_case: TransactionTestCase) -> None:
+        _truncate(_get_used_tables() - initial_rows.keys())
+        if changed := dict(initial_rows.items() - _dump_rows(initial_rows).items()):
+            _load_rows(changed)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(TransactionTestCase, "_fixture_teardown", restore)
         yield
-
-
-def _get_subscriptions() -> dict[Any, list[int]]:
-    """Return the IDs of the subscriptions by model. Many tests add one, which should not cost a flush."""
-    models = (DeadLetterSubscription, PerspectiveSubscription)
-    return {model: list(model.objects.values_list("pk", flat=True)) for model in models}
 
 
 def _get_used_tables() -> set[str]:
@@ -92,8 +88,17 @@ def _truncate(tables: Iterable[str]) -> None:
                 raise
 
 
-def _get_checksums(tables: Iterable[str]) -> Mapping[str, Any]:
-    """Return a checksum of each table's rows."""
+def _dump_rows(tables: Iterable[str]) -> dict[str, str | None]:
+    """Return the rows of each table as a JSON array, or None if it has none."""
     with connection.cursor() as cursor:
-        cursor.execute(" UNION ALL ".join(_CHECKSUM_SQL.format(name) for name in sorted(tables)))
+        cursor.execute(" UNION ALL ".join(map(_DUMP_SQL.format, tables)))
         return dict(cursor.fetchall())
+
+
+@transaction.atomic
+def _load_rows(dumps: Mapping[str, str]) -> None:
+    """Replace the rows of tables by those from `_dump_rows`. Foreign keys are checked at the commit."""
+    with connection.cursor() as cursor:
+        for table, rows in dumps.items():
+            cursor.execute(_LOAD_SQL.format(table), [rows])
+    ContentType.objects.clear_cache()
