@@ -35,7 +35,7 @@ class StopReason(models.TextChoices):
 
 
 class ItemReason(models.TextChoices):
-    """Why an item was skipped or timed out. Most codes are written by `sql/recover.sql` and `sql/runs.sql`."""
+    """Why an item was skipped or timed out. Most codes come from `sql/rejections.sql` and `sql/recover.sql`."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
     HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")

@@ -31,6 +31,7 @@ FILES = [
     "receipts.sql",
     "remote.sql",
     "emit.sql",
+    "rejections.sql",
     "recover.sql",
     "triage.sql",
     "edits.sql",

@@ -1,177 +1,7 @@
--- Requeue dead letters and record successful recoveries.
+-- Recover dead letters, in this order: lock them, check them, queue their messages, mark them as recovering and, once
+-- a handler has succeeded, as recovered.
 --
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
-
--- Returns the queue position of a letter's message, or NULL if the letter has no source_row.
-CREATE FUNCTION deadletters_stream_position(p_letter wh_dead_letters) RETURNS bigint
-LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
-    SELECT (p_letter.source_row ->> 'position')::bigint
-$$;
-
--- Returns the letter that blocks this letter's stream, if it comes earlier and is not being recovered; else no row.
-CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
-    SELECT s.held_by
-      FROM wh_streams s
-      LEFT JOIN wh_dead_letters blocker ON blocker.dead_letter_id = s.held_by
-     WHERE s.queue = concat_ws(':', p_letter.source_table, p_letter.perspective_name)
-       AND s.stream_id = p_letter.stream_id AND s.held_by <> p_letter.dead_letter_id
-       AND blocker.recovery_status IS DISTINCT FROM {{RecoveryStatus.RECOVERING}}
-       AND (deadletters_stream_position(p_letter) < deadletters_stream_position(blocker)) IS NOT TRUE
-$$;
-
--- Returns the ItemReason for which a letter's status, an operator's decision or its policy forbids a recovery at this
--- moment. NULL if there is none, and no row if the letter does not exist. Takes no locks.
---
--- An automatic recovery yields to every hold, mute and warning. A manual one yields to holds unless p_include_held, and
--- to any hold or mute that is newer than p_confirmed_at. A decision on the letter itself changes its version.
---
--- See deadletters_recover_batch for the arguments.
-CREATE FUNCTION deadletters_get_rejection(
-    p_letter uuid, p_cycle integer, p_row_version integer, p_include_held boolean, p_confirmed_at timestamptz,
-    p_kind text, p_generation text, p_now timestamptz
-) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
-    SELECT CASE
-           WHEN l.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
-           WHEN l.recovery_status = {{RecoveryStatus.RECOVERED}} THEN 'recovered'
-           WHEN l.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
-           WHEN l.recovery_status = {{RecoveryStatus.REDELIVERED}} THEN 'redelivered'
-           WHEN (l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
-                 OR r.restriction = 'group_held') AND (p_kind <> 'manual' OR p_include_held IS NOT TRUE) THEN 'held'
-           WHEN r.restriction = 'group_held' AND g.held_at > p_confirmed_at THEN 'held'
-           WHEN p_cycle <> l.cycle OR p_row_version <> l.row_version THEN 'changed'
-           WHEN p_kind = 'manual' THEN CASE WHEN r.restriction IS NOT NULL AND g.muted_at > p_confirmed_at THEN 'muted' END
-           WHEN l.recovery_status = {{RecoveryStatus.HELD}} AND p_kind = 'schedule' THEN 'held'
-           WHEN r.restriction = 'has_warnings' THEN 'has_warnings'
-           WHEN r.restriction IS NOT NULL THEN 'muted'
-           WHEN l.operator_disposition = {{Disposition.RETRY_NOW}} OR g.fixed_in_generation = p_generation THEN NULL
-           WHEN NOT deadletters_is_automatic(l.dead_letter_id) THEN 'manual_policy'
-           END
-      FROM wh_dead_letters l
-      LEFT JOIN LATERAL (
-           SELECT g.held_at, g.fixed_in_generation,
-                  CASE WHEN num_nonnulls(g.muted_until, g.muted_until_generation, g.muted_until_count) > 0
-                            AND (l.source_table = ANY (g.muted_sources)) IS NOT FALSE THEN g.muted_at END AS muted_at
-             FROM deadletters_failure_groups g
-            WHERE p_kind <> 'schedule'
-              AND g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
-                                 WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
-            LIMIT 1) g ON true
-      LEFT JOIN LATERAL (
-           SELECT * FROM deadletters_get_restriction(l.dead_letter_id, p_now)
-            WHERE p_kind <> 'manual' OR g.held_at IS NOT NULL OR g.muted_at > p_confirmed_at OFFSET 0) r ON true
-     WHERE l.dead_letter_id = p_letter
-     LIMIT 1
-$$;
-
--- Requeues letters that the caller has locked. Any error fails the whole call.
--- See deadletters_recover_batch for the arguments and the result.
-CREATE FUNCTION deadletters_requeue(p_requests jsonb, p_actor text, p_kind text, p_generation text, p_now timestamptz)
-RETURNS TABLE (dead_letter_id uuid, item_id uuid, source text, outcome text) LANGUAGE plpgsql AS $$
-#variable_conflict use_column
-DECLARE
-    v_requested uuid[] := ARRAY(SELECT r.dead_letter_id FROM jsonb_to_recordset(p_requests) AS r(dead_letter_id uuid));
-    v_checked jsonb;
-    v_eligible jsonb;
-    v_sources text[];
-    v_sent uuid[] := '{}';
-BEGIN
-    WITH checked AS MATERIALIZED (
-        SELECT r.dead_letter_id, r.item_id, coalesce(edit.message_id, l.source_id) AS message_id,
-               CASE WHEN edit.message_id IS NULL THEN l.original_id ELSE edit.original_id END AS original_id,
-               CASE WHEN l.origin IS NOT NULL THEN 'connector'
-                    WHEN l.source_table = 'broker' THEN 'wh_inbox' ELSE l.source_table END AS source,
-               CASE
-               WHEN l.dead_letter_id IS NULL THEN 'gone'
-               WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
-               WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
-               WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
-                   THEN 'unsupported'
-               WHEN r.item_id IS NOT NULL AND l.stream_id IS NOT NULL AND EXISTS (
-                    SELECT FROM deadletters_blocking_letter(l.letter) AS blocker WHERE blocker <> ALL (v_requested))
-                   THEN 'stream_blocked'
-               WHEN edit.message_id <> l.source_id AND EXISTS (
-                    SELECT FROM wh_dead_letters o
-                     WHERE o.source_id = edit.message_id AND o.source_table = l.source_table)
-                   THEN 'conflict'
-               END AS rejection
-          FROM jsonb_to_recordset(p_requests) AS r(
-               dead_letter_id uuid, item_id uuid, cycle integer, row_version integer, include_held boolean,
-               confirmed_at timestamptz)
-          LEFT JOIN LATERAL (
-               SELECT d.*, CASE WHEN d.stream_id IS NOT NULL THEN d END AS letter
-                 FROM wh_dead_letters d WHERE d.dead_letter_id = r.dead_letter_id LIMIT 1) l ON true
-          LEFT JOIN LATERAL deadletters_get_rejection(
-               r.dead_letter_id, r.cycle, r.row_version, r.include_held, r.confirmed_at, p_kind, p_generation, p_now
-               ) letter_check ON true
-          LEFT JOIN LATERAL (
-               SELECT v.message_id, nullif(original.message_id, v.message_id) AS original_id
-                 FROM deadletters_payload_versions v
-                 JOIN deadletters_payload_versions original
-                   ON original.dead_letter_id = v.dead_letter_id AND original.version = 1
-                WHERE v.dead_letter_id = l.dead_letter_id AND v.version = l.edited_version LIMIT 1) edit
-               -- An imported letter keeps its source id, by which later failures find it.
-               ON l.edited_version IS NOT NULL AND l.origin IS NULL
-    )
-    SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
-           array_agg(DISTINCT c.source) FILTER (WHERE c.rejection IS NULL)
-      INTO v_checked, v_eligible, v_sources FROM checked c;
-
-    IF 'wh_inbox' = ANY (v_sources) THEN
-        v_sent := ARRAY(SELECT deadletters_emit_wh_inbox(v_eligible, p_generation, p_now));
-        -- A broker letter has never been in the inbox, so it counts as a new message.
-        INSERT INTO queues_counter_deltas (source, sent, returned)
-        SELECT 'wh_inbox', count(*), -count(*) FROM wh_dead_letters l
-         WHERE l.dead_letter_id = ANY (v_sent) AND l.source_table = 'broker' HAVING count(*) > 0;
-    END IF;
-    IF 'wh_outbox' = ANY (v_sources) THEN
-        v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_outbox(v_eligible, p_generation, p_now));
-    END IF;
-    IF 'wh_perspective_events' = ANY (v_sources) THEN
-        v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_perspective_events(v_eligible, p_generation, p_now));
-    END IF;
-    IF 'connector' = ANY (v_sources) THEN
-        v_sent := v_sent || ARRAY(SELECT deadletters_emit_redeliveries(v_eligible, p_generation, p_now));
-    END IF;
-
-    UPDATE wh_dead_letters l
-       SET recovery_status = {{RecoveryStatus.RECOVERING}}, recoveries_total = l.recoveries_total + 1,
-           last_recovery_at = p_now,
-           recovery_attempts = l.recovery_attempts
-                               + (p_kind = 'schedule' AND l.operator_disposition <> {{Disposition.RETRY_NOW}}
-                                  AND NOT deadletters_is_probe(e.item_id))::integer,
-           next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
-           current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
-           retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]
-               THEN l.retried_on_generations || p_generation ELSE l.retried_on_generations END,
-           operator_disposition = CASE l.operator_disposition WHEN {{Disposition.RETRY_NOW}} THEN {{Disposition.NONE}}
-                                       ELSE l.operator_disposition END
-      FROM jsonb_to_recordset(v_eligible) AS e(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid)
-     WHERE l.dead_letter_id = ANY (v_sent) AND l.dead_letter_id = e.dead_letter_id;
-    IF v_sources && '{connector, wh_outbox}' THEN
-        PERFORM deadletters_issue_tokens(v_sent, p_now);
-    END IF;
-    -- skip_reason stays until the next outcome: it may record that a perspective has already applied the event.
-    UPDATE deadletters_occurrences o
-       SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
-           recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l
-                                WHERE l.dead_letter_id = o.dead_letter_id)
-     WHERE o.id = ANY (deadletters_latest_occurrences(v_sent));
-
-    RETURN QUERY
-    SELECT c.dead_letter_id, c.item_id, CASE c.source WHEN 'connector' THEN 'wh_outbox' ELSE c.source END,
-           coalesce(c.rejection, CASE WHEN c.dead_letter_id = ANY (v_sent) THEN 'sent' ELSE 'conflict' END)
-      FROM jsonb_to_recordset(v_checked) AS c(dead_letter_id uuid, item_id uuid, source text, rejection text);
-END $$;
-
--- Returns the id of each letter's latest occurrence.
-CREATE FUNCTION deadletters_latest_occurrences(p_letters uuid[]) RETURNS bigint[] LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    RETURN ARRAY(
-        SELECT latest.id FROM unnest(p_letters) AS letter(id)
-         CROSS JOIN LATERAL (
-               SELECT o.id FROM deadletters_occurrences o
-                WHERE o.dead_letter_id = letter.id ORDER BY o.number DESC LIMIT 1) latest);
-END $$;
 
 -- Returns dead letters to their queues, at their original positions and with their attempts reset. Deduplication
 -- does not apply. An edited payload is sent under the message id of its version.
@@ -182,7 +12,7 @@ END $$;
 --     the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
 --     when a user started the item's run.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it or
---     it is a probe. A build retry runs only on the build p_generation. For holds and mutes, see deadletters_get_rejection.
+--     it is a probe. A build retry runs only on the build p_generation. Each kind has its rules in rejections.sql.
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/run_reasons.py); error_code is a SQLSTATE.
 -- Locks: letters in id order, then the new messages, then occurrences.
 CREATE FUNCTION deadletters_recover_batch(
@@ -233,6 +63,136 @@ CREATE FUNCTION recover_dead_letter(
            jsonb_build_array(jsonb_build_object('dead_letter_id', p_dead_letter_id, 'include_held', true)), p_actor,
            CASE WHEN p_scheduled THEN 'schedule' ELSE 'manual' END, NULL, p_now) r
 $$;
+
+-- Requeues letters that the caller has locked. Any error fails the whole call.
+-- See deadletters_recover_batch for the arguments and the result.
+CREATE FUNCTION deadletters_requeue(p_requests jsonb, p_actor text, p_kind text, p_generation text, p_now timestamptz)
+RETURNS TABLE (dead_letter_id uuid, item_id uuid, source text, outcome text) LANGUAGE plpgsql AS $$
+#variable_conflict use_column
+DECLARE
+    v_checked jsonb;
+    v_eligible jsonb;
+    v_sources text[];
+    v_sent uuid[] := '{}';
+BEGIN
+    SELECT jsonb_agg(c), jsonb_agg(c) FILTER (WHERE c.rejection IS NULL),
+           array_agg(DISTINCT c.source) FILTER (WHERE c.rejection IS NULL)
+      INTO v_checked, v_eligible, v_sources FROM deadletters_check_requests(p_requests, p_kind, p_generation, p_now) c;
+
+    IF 'wh_inbox' = ANY (v_sources) THEN
+        v_sent := ARRAY(SELECT deadletters_emit_wh_inbox(v_eligible, p_generation, p_now));
+        -- A broker letter has never been in the inbox, so it counts as a new message.
+        INSERT INTO queues_counter_deltas (source, sent, returned)
+        SELECT 'wh_inbox', count(*), -count(*) FROM wh_dead_letters l
+         WHERE l.dead_letter_id = ANY (v_sent) AND l.source_table = 'broker' HAVING count(*) > 0;
+    END IF;
+    IF 'wh_outbox' = ANY (v_sources) THEN
+        v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_outbox(v_eligible, p_generation, p_now));
+    END IF;
+    IF 'wh_perspective_events' = ANY (v_sources) THEN
+        v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_perspective_events(v_eligible, p_generation, p_now));
+    END IF;
+    IF 'connector' = ANY (v_sources) THEN
+        v_sent := v_sent || ARRAY(SELECT deadletters_emit_redeliveries(v_eligible, p_generation, p_now));
+    END IF;
+
+    PERFORM deadletters_mark_recovering(v_sent, v_eligible, p_actor, p_kind, p_generation, p_now);
+    IF v_sources && '{connector, wh_outbox}' THEN
+        PERFORM deadletters_issue_tokens(v_sent, p_now);
+    END IF;
+
+    RETURN QUERY
+    SELECT c.dead_letter_id, c.item_id, CASE c.source WHEN 'connector' THEN 'wh_outbox' ELSE c.source END,
+           coalesce(c.rejection, CASE WHEN c.dead_letter_id = ANY (v_sent) THEN 'sent' ELSE 'conflict' END)
+      FROM jsonb_to_recordset(v_checked) AS c(dead_letter_id uuid, item_id uuid, source text, rejection text);
+END $$;
+
+-- Returns, for each request, the message to queue and its rejection, if any. Takes no locks.
+--
+-- source: the queue's table, or 'connector'. original_id: the message id before the payload was edited.
+CREATE FUNCTION deadletters_check_requests(p_requests jsonb, p_kind text, p_generation text, p_now timestamptz)
+RETURNS TABLE (dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid, source text, rejection text)
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    v_requested uuid[] := ARRAY(SELECT r.dead_letter_id FROM jsonb_to_recordset(p_requests) AS r(dead_letter_id uuid));
+BEGIN
+    RETURN QUERY
+    SELECT r.dead_letter_id, r.item_id, coalesce(edit.message_id, l.source_id) AS message_id,
+           CASE WHEN edit.message_id IS NULL THEN l.original_id ELSE edit.original_id END AS original_id,
+           CASE WHEN l.origin IS NOT NULL THEN 'connector'
+                WHEN l.source_table = 'broker' THEN 'wh_inbox' ELSE l.source_table::text END AS source,
+           CASE
+           WHEN l.dead_letter_id IS NULL THEN 'gone'
+           WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
+           WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
+           WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
+               THEN 'unsupported'
+           WHEN r.item_id IS NOT NULL AND l.stream_id IS NOT NULL AND EXISTS (
+                SELECT FROM deadletters_blocking_letter(l.letter) AS blocker WHERE blocker <> ALL (v_requested))
+               THEN 'stream_blocked'
+           WHEN edit.message_id <> l.source_id AND EXISTS (
+                SELECT FROM wh_dead_letters o
+                 WHERE o.source_id = edit.message_id AND o.source_table = l.source_table)
+               THEN 'conflict'
+           END AS rejection
+      FROM jsonb_to_recordset(p_requests) AS r(
+           dead_letter_id uuid, item_id uuid, cycle integer, row_version integer, include_held boolean,
+           confirmed_at timestamptz)
+      LEFT JOIN LATERAL (
+           -- Copying the whole row is slow, and only letters with a stream need it.
+           SELECT d.*, CASE WHEN d.stream_id IS NOT NULL THEN d END AS letter
+             FROM wh_dead_letters d WHERE d.dead_letter_id = r.dead_letter_id LIMIT 1) l ON true
+      LEFT JOIN LATERAL deadletters_get_rejection(
+           r.dead_letter_id, r.cycle, r.row_version, r.include_held, r.confirmed_at, p_kind, p_generation, p_now
+           ) letter_check ON true
+      LEFT JOIN LATERAL (
+           SELECT v.message_id, nullif(original.message_id, v.message_id) AS original_id
+             FROM deadletters_payload_versions v
+             JOIN deadletters_payload_versions original
+               ON original.dead_letter_id = v.dead_letter_id AND original.version = 1
+            WHERE v.dead_letter_id = l.dead_letter_id AND v.version = l.edited_version LIMIT 1) edit
+           -- An imported letter keeps its source id, by which later failures find it.
+           ON l.edited_version IS NOT NULL AND l.origin IS NULL;
+END $$;
+
+-- Records on the locked letters p_sent, and on their latest occurrences, that their messages have been queued.
+--
+-- p_messages: rows of deadletters_check_requests.
+CREATE FUNCTION deadletters_mark_recovering(
+    p_sent uuid[], p_messages jsonb, p_actor text, p_kind text, p_generation text, p_now timestamptz
+) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE wh_dead_letters l
+       SET recovery_status = {{RecoveryStatus.RECOVERING}}, recoveries_total = l.recoveries_total + 1,
+           last_recovery_at = p_now,
+           recovery_attempts = l.recovery_attempts
+                               + (p_kind = 'schedule' AND l.operator_disposition <> {{Disposition.RETRY_NOW}}
+                                  AND NOT deadletters_is_probe(e.item_id))::integer,
+           next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
+           current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
+           retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]
+               THEN l.retried_on_generations || p_generation ELSE l.retried_on_generations END,
+           operator_disposition = CASE l.operator_disposition WHEN {{Disposition.RETRY_NOW}} THEN {{Disposition.NONE}}
+                                       ELSE l.operator_disposition END
+      FROM jsonb_to_recordset(p_messages) AS e(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid)
+     WHERE l.dead_letter_id = ANY (p_sent) AND l.dead_letter_id = e.dead_letter_id;
+    -- skip_reason stays until the next outcome: it may record that a perspective has already applied the event.
+    UPDATE deadletters_occurrences o
+       SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
+           recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l
+                                WHERE l.dead_letter_id = o.dead_letter_id)
+     WHERE o.id = ANY (deadletters_latest_occurrences(p_sent));
+END $$;
+
+-- Returns the id of each letter's latest occurrence.
+CREATE FUNCTION deadletters_latest_occurrences(p_letters uuid[]) RETURNS bigint[] LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT latest.id FROM unnest(p_letters) AS letter(id)
+         CROSS JOIN LATERAL (
+               SELECT o.id FROM deadletters_occurrences o
+                WHERE o.dead_letter_id = letter.id ORDER BY o.number DESC LIMIT 1) latest);
+END $$;
 
 -- Marks letters and their run items as recovered. Called in the transaction that records a handler's success.
 --
