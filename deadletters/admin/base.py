@@ -266,7 +266,7 @@ class AuditedAdmin(ReadOnlyAdmin):
 
     @transaction.atomic
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
-        for obj in queryset.select_for_update():
+        for obj in queryset.select_for_update(of=["self"]):
             self.delete_model(request, obj)
 
     def _record(self, request: HttpRequest, event: str, obj: Any, **values: Any) -> None:

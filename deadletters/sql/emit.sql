@@ -40,12 +40,18 @@ LANGUAGE plpgsql AS $$
 DECLARE
     v_withdrawn uuid[];
 BEGIN
-    WITH idle AS (
-        SELECT w.{{id}} FROM {{work}} w
+    -- MATERIALIZED keeps the planner from locking a stream before it has checked the message.
+    WITH unleased AS MATERIALIZED (
+        SELECT w.{{id}} AS id, {{queue}} AS queue, w.stream_id FROM {{work}} w
          WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND (w.lease_expiry > p_now) IS NOT TRUE
-           AND (NOT EXISTS (SELECT FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id)
-                OR EXISTS (SELECT FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id
-                              AND (s.lease_expiry > p_now) IS NOT TRUE FOR UPDATE SKIP LOCKED))
+    ), idle AS (
+        SELECT w.{{id}} FROM {{work}} w
+         WHERE w.{{id}} = ANY (ARRAY(
+               SELECT u.id FROM unleased u
+                WHERE NOT EXISTS (SELECT FROM wh_streams s WHERE s.queue = u.queue AND s.stream_id = u.stream_id)
+                   OR EXISTS (SELECT FROM wh_streams s WHERE s.queue = u.queue AND s.stream_id = u.stream_id
+                                 AND (s.lease_expiry > p_now) IS NOT TRUE FOR UPDATE SKIP LOCKED)))
+           AND w.processed_at IS NULL AND (w.lease_expiry > p_now) IS NOT TRUE
            FOR UPDATE SKIP LOCKED
     ), deleted AS (
         DELETE FROM {{work}} w USING idle WHERE w.{{id}} = idle.{{id}} RETURNING w.dead_letter_id

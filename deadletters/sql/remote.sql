@@ -11,31 +11,25 @@
 -- not list, which is left for p_patience to the workers that do.
 --
 -- p_limit, p_max_bytes: limits on the result. The first recovery can have any size.
--- Locks: letters and messages, skipping locked ones.
+-- Locks: the letter and then the message of each recovery that it returns, skipping locked ones. The cursor locks nothing,
+-- because a plan may read more rows than are fetched.
 CREATE FUNCTION deadletters_lock_claimable(
     p_source text, p_worker uuid, p_destinations text[], p_brokers text[], p_limit integer, p_max_bytes bigint,
     p_lease interval, p_patience interval, p_now timestamptz DEFAULT clock_timestamp()
-) RETURNS TABLE (message_id uuid, is_takeover boolean) LANGUAGE plpgsql{{by_key}} AS $$
+) RETURNS TABLE (message_id uuid, is_takeover boolean) LANGUAGE plpgsql{{by_key}} SET enable_sort = off AS $$
 #variable_conflict use_column
 DECLARE
     v_lane text := '{{remote_prefix}}' || p_source;
     v_build text;
     v_is_established boolean;
-BEGIN
-    IF queues_claim_limit_wh_outbox(v_lane, p_limit, p_lease) = 0 THEN
-        RETURN;
-    END IF;
-    SELECT k.build, k.connected_since <= p_now - p_lease INTO v_build, v_is_established
-      FROM deadletters_source_workers k WHERE k.source = p_source AND k.worker_id = p_worker;
-
-    RETURN QUERY
-    WITH due AS MATERIALIZED (
-        SELECT w.message_id, w.lease_token IS NOT NULL AS is_takeover, w.scheduled_for, w.position, l.bytes
+    v_count integer := 0;
+    v_bytes bigint := 0;
+    v_candidates NO SCROLL CURSOR FOR
+        SELECT w.message_id, w.dead_letter_id, w.xmin AS version, w.lease_token IS NOT NULL AS is_takeover, l.bytes
           FROM wh_outbox w
          CROSS JOIN LATERAL (
-               SELECT l.envelope_bytes + octet_length(l.metadata::text) AS bytes FROM wh_dead_letters l
-                WHERE l.dead_letter_id = w.dead_letter_id AND l.source_table = p_source
-                LIMIT 1 FOR UPDATE SKIP LOCKED) l
+               SELECT coalesce(l.envelope_bytes + octet_length(l.metadata::text), 0) AS bytes FROM wh_dead_letters l
+                WHERE l.dead_letter_id = w.dead_letter_id AND l.source_table = p_source LIMIT 1) l
          WHERE w.stream_id IS NULL AND w.processed_at IS NULL
            AND (coalesce(w.destination, ''), w.scheduled_for) >= (v_lane, '-infinity')
            AND (coalesce(w.destination, ''), w.scheduled_for) <= (v_lane, p_now)
@@ -49,13 +43,24 @@ BEGIN
                 OR w.event_data ->> 'broker' NOT IN (
                    SELECT unnest(k.brokers) FROM deadletters_source_workers k
                     WHERE k.source = p_source AND (k.last_seen_at > p_now - p_patience OR NOT v_is_established)))
-         ORDER BY coalesce(w.destination, ''), w.scheduled_for, w.position
-         LIMIT p_limit
-           FOR UPDATE OF w SKIP LOCKED
-    )
-    SELECT d.message_id, d.is_takeover
-      FROM (SELECT *, sum(bytes) OVER earlier AS total, row_number() OVER earlier AS number
-              FROM due WINDOW earlier AS (ORDER BY scheduled_for, position)) d
-     WHERE d.number = 1 OR d.total <= p_max_bytes
-     ORDER BY d.number;
+         ORDER BY coalesce(w.destination, ''), w.scheduled_for, w.position;
+BEGIN
+    IF queues_claim_limit_wh_outbox(v_lane, p_limit, p_lease) = 0 THEN
+        RETURN;
+    END IF;
+    SELECT k.build, k.connected_since <= p_now - p_lease INTO v_build, v_is_established
+      FROM deadletters_source_workers k WHERE k.source = p_source AND k.worker_id = p_worker;
+
+    FOR v_next IN v_candidates LOOP
+        EXIT WHEN v_count > 0 AND v_bytes + v_next.bytes > p_max_bytes;
+        -- The message has another version if it was claimed after the cursor was opened.
+        PERFORM FROM wh_dead_letters l, wh_outbox w
+          WHERE l.dead_letter_id = v_next.dead_letter_id AND w.message_id = v_next.message_id AND w.xmin = v_next.version
+            FOR UPDATE OF l, w SKIP LOCKED;
+        CONTINUE WHEN NOT FOUND;
+        RETURN QUERY SELECT v_next.message_id, v_next.is_takeover;
+        v_count := v_count + 1;
+        v_bytes := v_bytes + v_next.bytes;
+        EXIT WHEN v_count >= p_limit;
+    END LOOP;
 END $$;

@@ -82,6 +82,14 @@ BEGIN
             WHERE overdue.dead_letter_id = ANY (p_letters) AND overdue.state = 'sent');
 END $$;
 
+-- Locks a letter, if it still exists. Returns false, without waiting, if another transaction has locked it.
+-- Call it only for rows that are already chosen: the planner may evaluate the conditions of a query in any order.
+CREATE FUNCTION deadletters_try_lock_letter(p_letter uuid) RETURNS boolean LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    PERFORM FROM wh_dead_letters WHERE dead_letter_id = p_letter FOR UPDATE SKIP LOCKED;
+    RETURN FOUND OR NOT EXISTS (SELECT FROM wh_dead_letters WHERE dead_letter_id = p_letter);
+END $$;
+
 -- Times out up to p_limit items that are past their deadline, and skips the unsent items of the same streams.
 -- The messages stay queued, no longer restricted to one build, and a late outcome is still recorded.
 --
@@ -90,11 +98,13 @@ CREATE FUNCTION deadletters_end_overdue_items(p_limit integer, p_now timestamptz
 RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     v_letters uuid[] := ARRAY(
+        WITH overdue AS MATERIALIZED (
+            SELECT item_id, dead_letter_id FROM deadletters_recovery_items WHERE state = 'sent' AND deadline_at <= p_now)
         SELECT i.dead_letter_id FROM deadletters_recovery_items i
-         WHERE i.state = 'sent' AND i.deadline_at <= p_now
-           AND (EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id FOR UPDATE SKIP LOCKED)
-                OR NOT EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id))
-         LIMIT p_limit FOR UPDATE SKIP LOCKED);
+         WHERE i.item_id = ANY (ARRAY(
+               SELECT o.item_id FROM overdue o WHERE deadletters_try_lock_letter(o.dead_letter_id) LIMIT p_limit))
+           AND i.state = 'sent' AND i.deadline_at <= p_now
+           FOR UPDATE SKIP LOCKED);
 BEGIN
     IF cardinality(v_letters) = 0 THEN
         RETURN 0;
@@ -142,11 +152,10 @@ DECLARE
         SELECT i.dead_letter_id FROM deadletters_recovery_items i
          WHERE i.run_id = p_run AND i.state = 'sent' AND i.sent_at <= p_sent_by ORDER BY i.sent_at LIMIT p_limit);
 BEGIN
+    v_letters := ARRAY(SELECT id FROM unnest(v_letters) AS id WHERE deadletters_try_lock_letter(id));
     v_letters := ARRAY(
         SELECT i.dead_letter_id FROM deadletters_recovery_items i
          WHERE i.run_id = p_run AND i.state = 'sent' AND i.dead_letter_id = ANY (v_letters)
-           AND (EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id FOR UPDATE SKIP LOCKED)
-                OR NOT EXISTS (SELECT FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id))
            FOR UPDATE SKIP LOCKED);
     PERFORM deadletters_skip_successors(v_letters, p_now);
     PERFORM deadletters_hold_timed_out(ARRAY(

@@ -236,6 +236,9 @@ DECLARE
     v_expired uuid[];
 BEGIN
     WHILE v_messages IS NULL LOOP
+        IF v_examined >= 1000 THEN
+            RETURN;
+        END IF;
         v_candidates := ARRAY(
             SELECT s.stream_id FROM wh_streams s
              WHERE s.queue = p_queue AND s.lane = p_lane AND s.due_at <= v_now - p_overdue AND s.version > 0
@@ -243,7 +246,7 @@ BEGIN
              ORDER BY s.due_at
              LIMIT v_limit
                FOR UPDATE SKIP LOCKED);
-        IF cardinality(v_candidates) = 0 OR v_examined >= 1000 THEN
+        IF cardinality(v_candidates) = 0 THEN
             RETURN;
         END IF;
         v_examined := v_examined + cardinality(v_candidates);
@@ -319,16 +322,16 @@ DECLARE
     v_messages integer;
 BEGIN
     UPDATE wh_streams s SET lease_expiry = clock_timestamp() + p_lease
-     WHERE s.queue = p_queue AND s.stream_id IN (
+     WHERE s.queue = p_queue AND s.stream_id = ANY (ARRAY(
            SELECT leased.stream_id FROM wh_streams leased
             WHERE leased.queue = p_queue AND leased.stream_id = ANY (p_streams) AND leased.lease_token = p_token
-              FOR UPDATE SKIP LOCKED);
+              FOR UPDATE SKIP LOCKED));
     GET DIAGNOSTICS v_streams = ROW_COUNT;
     UPDATE {{work}} w SET lease_expiry = clock_timestamp() + p_lease
-     WHERE w.{{id}} IN (
+     WHERE w.{{id}} = ANY (ARRAY(
            SELECT leased.{{id}} FROM {{work}} leased
             WHERE leased.{{id}} = ANY (p_messages) AND leased.lease_token = p_token
-              FOR UPDATE SKIP LOCKED);
+              FOR UPDATE SKIP LOCKED));
     GET DIAGNOSTICS v_messages = ROW_COUNT;
     RETURN v_streams + v_messages;
 END $$;
