@@ -9,7 +9,6 @@ from django.urls import NoReverseMatch, reverse
 
 from deadletters.common.text import truncate
 from deadletters.core.labels import get_label, get_reason_title
-from deadletters.core.source_reasons import get_source_reason
 from deadletters.filters import reason_name
 from deadletters.models import DeadLetter, FailureGroup
 from queues.admin.base import EMPTY, table
@@ -32,8 +31,8 @@ def admin_link(model_name: str, pk: UUID | int | None) -> str:
 
 @admin.display(description="failure reason")
 def reason_label(obj: Any) -> str:
-    if name := get_source_reason(obj):
-        return get_reason_title(name)
+    if obj.source_reason:
+        return get_reason_title(obj.source_reason)
     return get_label(reason_name(obj.failure_reason))
 
 

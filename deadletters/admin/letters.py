@@ -17,9 +17,9 @@ from deadletters.admin.columns import (
     reason_label,
 )
 from deadletters.admin.forms import build_triage_form
-from deadletters.core.labels import get_label
+from deadletters.common.failures.reasons import SOURCE_REASONS
+from deadletters.core.labels import get_label, get_reason_title
 from deadletters.core.permissions import VIEW
-from deadletters.core.source_reasons import SOURCE_REASONS, has_source_reason
 from deadletters.filters import reason_name
 from deadletters.letters.actions import TRIAGE_ACTIONS
 from deadletters.letters.forms import LetterTriageForm
@@ -44,11 +44,11 @@ class ReasonFilter(admin.SimpleListFilter):
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> Iterable[tuple[str, str]]:
         stored = [(str(reason.value), get_label(reason_name(reason))) for reason in FailureReason]
-        return stored + [(name, str(reason.label)) for name, reason in SOURCE_REASONS.items()]
+        return stored + [(name, get_reason_title(name)) for name in SOURCE_REASONS]
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
-        if (name := self.value() or "") in SOURCE_REASONS:
-            return queryset.filter(has_source_reason(name))
+        if reason := SOURCE_REASONS.get(self.value() or ""):
+            return queryset.filter(source_reason=reason, failure_reason=reason.failure_reason)  # For the index.
         allowed = {str(reason.value) for reason in FailureReason}
         return queryset.filter(failure_reason=self.value()) if self.value() in allowed else queryset
 

@@ -145,6 +145,8 @@ class Record(bodies.Report):
     destination = CharField(required=False, allow_null=True, help_text="The queue for which it can be claimed.")
     stream = None
     reason = IntegerField(required=False)
+    source_reason = CharField(required=False, help_text="The reason in the source's terms, such as `worker_lost`.")
+    message_format = CharField(required=False, help_text="`celery` for a Celery task.")
     warnings = ListField(child=CharField(), required=False)
     worker = CharField(required=False)
     is_rejected = BooleanField(required=False)

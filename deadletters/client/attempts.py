@@ -18,13 +18,21 @@ from typing import Any, NamedTuple
 from uuid import NAMESPACE_OID, uuid5
 
 from celery import Task, signals, states
-from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import (
+    Ignore,
+    MaxRetriesExceededError,
+    Reject,
+    Retry,
+    SoftTimeLimitExceeded,
+    TimeLimitExceeded,
+    WorkerLostError,
+)
 from kombu.exceptions import EncodeError, OperationalError
 
 from deadletters.client.chords import avoid_second_count
 from deadletters.client.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
 from deadletters.common.failures.failure import Failure, attribution
-from deadletters.common.failures.reasons import FailureReason
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
 from deadletters.common.tokens import TOKEN_HEADER
 
@@ -39,6 +47,13 @@ RETRY_NOT_SENT_WARNING = (
 REUSED_ID_WARNING = "Before it failed, the task sent itself again with the same ID. That message may do the work."
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
 _MAX_DEPTH = 20
+_REASONS = {
+    Reject: SourceReason.TASK_REJECTED,
+    MaxRetriesExceededError: SourceReason.MAX_RETRIES_EXCEEDED,
+    SoftTimeLimitExceeded: SourceReason.SOFT_TIME_LIMIT_EXCEEDED,
+    TimeLimitExceeded: SourceReason.TIME_LIMIT_EXCEEDED,
+    WorkerLostError: SourceReason.WORKER_LOST,
+}
 
 _current: ContextVar["Attempt | None"] = ContextVar("attempt", default=None)
 
@@ -48,21 +63,18 @@ class Outcome:
     """How an attempt ended.
 
     `state` is one of Celery's states. RETRY means that another message decides, which may also be a redelivery or a
-    replacement. Only FAILURE has a `failure`. `exceeded_limit` is "time_limit" or "soft_time_limit", if one was.
+    replacement. Only FAILURE has a `failure`.
     """
 
     state: str
     failure: Failure | None = field(default=None, repr=False)
-    reason: FailureReason = FailureReason.MAX_ATTEMPTS_EXCEEDED
+    reason: SourceReason = SourceReason.TASK_RAISED
     warnings: tuple[str, ...] = ()
-    exceeded_limit: str | None = None
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
-        limit = {TimeLimitExceeded: "time_limit", SoftTimeLimitExceeded: "soft_time_limit"}.get(type(error))
-        was_interrupted = limit or isinstance(error, WorkerLostError)
-        reason = FailureReason.LEASE_EXPIRED if was_interrupted else FailureReason.MAX_ATTEMPTS_EXCEEDED
-        return cls(states.FAILURE, attribution(error), reason, warnings, limit)
+        reason = next((_REASONS[base] for base in type(error).__mro__ if base in _REASONS), SourceReason.TASK_RAISED)
+        return cls(states.FAILURE, attribution(error), reason, warnings)
 
     def dump(self) -> str:
         failure = self.failure and [self.failure.text, self.failure.structure()]
@@ -71,7 +83,7 @@ class Outcome:
     @classmethod
     def load(cls, text: str) -> "Outcome":
         state, failure, reason, warnings = json.loads(text)
-        return cls(state, failure and Failure.from_stored(*failure), FailureReason(reason), tuple(warnings))
+        return cls(state, failure and Failure.from_stored(*failure), SourceReason(reason), tuple(warnings))
 
 
 @dataclass

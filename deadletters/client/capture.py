@@ -24,6 +24,7 @@ from kombu.message import Message
 from deadletters.client.brokers import describe_broker
 from deadletters.client.messages import (
     ARGUMENT_HEADERS,
+    CELERY_FORMAT,
     ORIGINAL_PROPERTY,
     ROUTING_HEADER,
     Recovery,
@@ -34,7 +35,7 @@ from deadletters.client.spool import Record, Spool, has_records_before
 from deadletters.common import typed_json
 from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure, attribution
-from deadletters.common.failures.reasons import FailureReason
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import safe_str
@@ -129,7 +130,7 @@ class Capture:
         message: Message,
         failure: Failure,
         *,
-        reason: FailureReason,
+        reason: SourceReason,
         task_name: str,
         task_id: str | None,
         app: Celery,
@@ -172,8 +173,11 @@ class Capture:
         recovery = Recovery.from_headers(headers, task_id)
         if recovery and recovery.is_replacement:
             task_id, warnings = recovery.task_id, [*warnings, REPLACEMENT_WARNING]
+        if reason is SourceReason.TASK_RAISED and attempts > 1:
+            reason = SourceReason.FAILED_AFTER_RETRIES
         record = {
             "kind": "failure",
+            "message_format": CELERY_FORMAT,
             "type": task_name,
             "id": task_id,
             "token": recovery and recovery.token,
@@ -185,7 +189,8 @@ class Capture:
             "properties": typed_json.encode({name: value for name, value in properties.items() if value is not None}),
             "error": failure.text,
             **(failure.structure() or {}),
-            "reason": int(reason),
+            "reason": int(reason.failure_reason),  # For a dashboard that does not know the source's reason.
+            "source_reason": str(reason),
             "is_rejected": is_rejected,
             "failed_at": datetime.now(UTC).isoformat(),
             "attempts": attempts,

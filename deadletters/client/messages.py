@@ -9,6 +9,8 @@ from kombu.message import Message
 
 from deadletters.common.tokens import TOKEN_HEADER
 
+CELERY_FORMAT = "celery"
+"""The `message_format` of a task."""
 RECOVERED_TASK_HEADER = "deadletters-task-id"
 """The ID of the task that a token belongs to. A task can copy its headers, including the token, to other tasks."""
 REPLACEMENT_HEADER = "deadletters-replacement-id"

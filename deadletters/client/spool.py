@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-from deadletters.common.failures.reasons import FailureReason
+from deadletters.common.failures.reasons import FailureReason, SourceReason
 
 log = logging.getLogger(__package__)
 
@@ -374,6 +374,7 @@ def wrap_damaged(name: str, content: bytes) -> Record:
         "body_base64": b64encode(content).decode(),
         "error": "A file in the Celery spool is damaged.",
         "reason": FailureReason.SERIALIZATION_ERROR.value,
+        "source_reason": SourceReason.INVALID_MESSAGE.value,
     }
 
 

@@ -31,7 +31,7 @@ from deadletters.client.messages import ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.client.reporter import Dashboard, Reporter
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
-from deadletters.common.failures.reasons import FailureReason
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
 
 log = logging.getLogger(__package__)
@@ -44,6 +44,10 @@ STILL_QUEUED_WARNING = (
     "Recovery could then run it twice."
 )
 UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
+_TIME_LIMITS = {
+    "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
+    "soft_time_limit": SourceReason.SOFT_TIME_LIMIT_EXCEEDED,
+}
 
 
 def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> None:
@@ -194,7 +198,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if type == "task-retried":
             self.end(Outcome(states.RETRY))
         elif type == "task-revoked" and fields.get("expired") and self.request_dict.get("retries"):
-            self.end(Outcome(states.FAILURE, Failure(message="The task failed, and its retry expired.")))
+            failure = Failure(message="The task failed, and its retry expired.")
+            self.end(Outcome(states.FAILURE, failure, SourceReason.RETRY_EXPIRED))
             state.revoked.discard(self.id)  # Otherwise this worker would discard the recovered task for three hours.
         elif type == "task-revoked" and (self.end_if_killed or not fields.get("terminated")):
             # Celery also reports this if the process dies after an earlier task was terminated in it.
@@ -205,7 +210,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         """End a task that the worker abandons. It is lost if Celery acknowledges it, which gevent's pool also does."""
         self.is_interrupted |= self.outcome is None
         failure = Failure(message="The worker cancelled the task, because it shut down or lost its broker.")
-        self.end(Outcome(states.FAILURE, failure, FailureReason.LEASE_EXPIRED, (UNKNOWN_OUTCOME_WARNING,)))
+        self.end(Outcome(states.FAILURE, failure, SourceReason.TASK_INTERRUPTED, (UNKNOWN_OUTCOME_WARNING,)))
 
     def end(self, outcome: Outcome) -> None:
         """Keep the first outcome. A failure is recorded later if Celery can still requeue the message."""
@@ -225,7 +230,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 # The letter would otherwise wait for a receipt that never comes.
                 verb = "raised Ignore" if outcome.state == states.IGNORED else "was revoked"
                 failure = Failure(message=f"The recovered task {verb}.")
-                outcome = Outcome(states.FAILURE, failure, FailureReason.UNKNOWN, (UNKNOWN_OUTCOME_WARNING,))
+                reason = SourceReason.TASK_IGNORED if outcome.state == states.IGNORED else SourceReason.TASK_REVOKED
+                outcome = Outcome(states.FAILURE, failure, reason, (UNKNOWN_OUTCOME_WARNING,))
             if outcome.failure:
                 warnings = [*outcome.warnings, *self.find_warnings(), *([STILL_QUEUED_WARNING] if is_queued else [])]
                 capture.add_failure(
@@ -268,9 +274,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
         Celery also copies the task's limits into each message, where they would override those of a later release.
         """
         limits = []
-        for name, limit in zip(("time_limit", "soft_time_limit"), self.time_limits, strict=False):
+        for name, limit in zip(_TIME_LIMITS, self.time_limits, strict=False):
             task_limit = getattr(self.task, name)
-            is_outdated = name == outcome.exceeded_limit and limit and task_limit and limit < task_limit
+            is_outdated = outcome.reason is _TIME_LIMITS[name] and limit and task_limit and limit < task_limit
             limits.append(None if limit == task_limit or is_outdated else limit)
         return limits
 
@@ -358,7 +364,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
-        self.record(message, attribution(NotRegistered(str(exc.args[0]))), decoded, reason=FailureReason.UNKNOWN)
+        failure = attribution(NotRegistered(str(exc.args[0])))
+        self.record(message, failure, decoded, reason=SourceReason.UNREGISTERED_TASK)
         super().on_unknown_task(body, message, exc)
 
     def on_unknown_message(self, body: Any, message: Message) -> None:
@@ -379,7 +386,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         failure: Failure,
         body: Any = None,
         *,
-        reason: FailureReason = FailureReason.SERIALIZATION_ERROR,
+        reason: SourceReason = SourceReason.INVALID_MESSAGE,
         is_rejected: bool = True,
     ) -> None:
         """Capture a message. `body` is the decoded body of a protocol 1 task, which contains its name and ID."""

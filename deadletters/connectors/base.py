@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import Any, ClassVar
 
 from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.redelivery import Redelivery
 from deadletters.common.tokens import TOKEN_HEADER
 from queues.core.outcomes import FailureReason
@@ -55,12 +56,14 @@ class ImportedMessage:
         properties: Any other values that redelivery needs. They are stored like headers.
         parameters: The names of a task's positional arguments, such as "user, password, *rest". They are never sent.
         failure: The error, with any subjects and detail.
+        reason: A `FailureReason`, or a `SourceReason` from `deadletters.common.failures.reasons`, which implies one.
         failed_at: An aware datetime. Defaults to the time of the import.
         attempts: How many times the source tried the message, or 0 if that is unknown.
         build: The version of the application that failed, if known.
         stream: Messages with the same stream name are redelivered in the order in which they failed.
         imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
         label: Replaces `Connector.label`, if the connector has messages of several systems.
+        message_format: Replaces `Connector.message_format` in the same way.
         warnings: Sentences that an operator should read before recovering the letter.
     """
 
@@ -80,14 +83,19 @@ class ImportedMessage:
     properties: Mapping[str, Any] = field(default_factory=dict)
     parameters: str = ""
     failure: Failure | None = None
-    reason: int = FailureReason.BROKER_DEAD_LETTER
+    reason: int | SourceReason = FailureReason.BROKER_DEAD_LETTER
     failed_at: datetime | None = None
     attempts: int = 0
     build: str = ""
     stream: str | None = None
     imported_from: str = ""
     label: str = ""
+    message_format: str = ""
     warnings: Sequence[str] = ()
+
+    @property
+    def failure_reason(self) -> int:
+        return self.reason.failure_reason if isinstance(self.reason, SourceReason) else self.reason
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -176,6 +184,7 @@ class Connector:
     Attributes:
         name: The key in the CONNECTORS setting. It is the source of the connector's letters.
         label: The name of the other system, for display.
+        message_format: "celery" if all its messages are for Celery workers. Only their arguments can then be edited.
         polls: Whether the periodic task and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
@@ -187,6 +196,7 @@ class Connector:
     """
 
     label: ClassVar[str] = ""
+    message_format: ClassVar[str] = ""
     polls: bool = True
     imports_exclusively: ClassVar[bool] = True
     supports_edits: ClassVar[bool] = True

@@ -20,7 +20,7 @@ from deadletters.client import recoveries
 from deadletters.client.brokers import connect_for_recovery, get_broker_addresses
 from deadletters.client.capture import Capture, Options
 from deadletters.client.directories import hash_values
-from deadletters.client.messages import ORIGINAL_PROPERTY
+from deadletters.client.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
 from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
 from deadletters.client.spool import Record, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
@@ -53,6 +53,7 @@ class CeleryConnector(Connector):
     """
 
     label = "Celery"
+    message_format = CELERY_FORMAT
     kind = SourceKind.WORKER
     sends_receipts = True
     imports_exclusively = False  # Each host has its own spool.

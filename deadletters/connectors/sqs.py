@@ -14,6 +14,7 @@ from typing import Any
 
 from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.options import check_queue_options
@@ -243,9 +244,12 @@ def _convert(
 ) -> ImportedMessage:
     system, attributes = message["Attributes"], message.get("MessageAttributes", {})
     headers = {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
+    attempts = int(system.get("ApproximateReceiveCount", 1)) - 1
     if isinstance(error := headers.get("ErrorMessage"), str):  # Lambda writes this for asynchronous invocations.
+        reason = SourceReason.DEAD_LETTER_QUEUE
         failure = Failure.from_stored(error, None)
     else:
+        reason = SourceReason.MAX_RECEIVES_EXCEEDED if attempts > 0 else SourceReason.DEAD_LETTER_QUEUE
         failure = Failure(
             message=f"The message was moved to the dead-letter queue {queue}.",
             detail={CUSTOM_KEY: f"sqs {destination or queue}"},
@@ -263,7 +267,8 @@ def _convert(
         headers=headers,
         properties={**system, "MessageAttributeTypes": {name: item["DataType"] for name, item in attributes.items()}},
         failure=failure,
-        attempts=int(system.get("ApproximateReceiveCount", 1)) - 1,
+        reason=reason,
+        attempts=attempts,
         stream=f"{destination}/{system.get('MessageGroupId')}" if queue.endswith(".fifo") else None,
         imported_from=queue,
         warnings=warnings,

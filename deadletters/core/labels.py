@@ -7,7 +7,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, gettext_noop, ngettext
 
 from deadletters.common.text import escape_controls
-from deadletters.core.source_reasons import SOURCE_REASONS
 from deadletters.models import GroupState, ItemState, RecoveryOutcome, RunKind, RunState
 from queues.masking.text import mask_and_truncate
 from queues.models import Source
@@ -16,6 +15,28 @@ _CHOICE_LABELS = {
     choice.value: choice.label
     for choices in (GroupState, RunState, RunKind, ItemState, RecoveryOutcome)
     for choice in choices
+}
+
+_SOURCE_REASON_LABELS = {
+    "task_rejected": gettext_lazy("Task rejected"),
+    "retry_expired": gettext_lazy("Retry expired"),
+    "max_retries_exceeded": gettext_lazy("Max retries exceeded"),
+    "failed_after_retries": gettext_lazy("Failed after retries"),
+    "task_raised": gettext_lazy("Task raised an exception"),
+    "soft_time_limit_exceeded": gettext_lazy("Soft time limit exceeded"),
+    "time_limit_exceeded": gettext_lazy("Time limit exceeded"),
+    "worker_lost": gettext_lazy("Worker lost"),
+    "task_interrupted": gettext_lazy("Task interrupted"),
+    "unregistered_task": gettext_lazy("Unregistered task"),
+    "task_ignored": gettext_lazy("Task ignored"),
+    "task_revoked": gettext_lazy("Task revoked"),
+    "invalid_message": gettext_lazy("Invalid message"),
+    "rejected": gettext_lazy("Rejected by a consumer"),
+    "expired": gettext_lazy("Message TTL expired"),
+    "maxlen": gettext_lazy("Queue length limit exceeded"),
+    "delivery_limit": gettext_lazy("Delivery limit reached"),
+    "max_receives_exceeded": gettext_lazy("Maximum receives exceeded"),
+    "dead_letter_queue": gettext_lazy("Moved to a dead-letter queue"),
 }
 
 # Codes that are not model choices, spelled with spaces. They are listed here so that makemessages finds them.
@@ -170,7 +191,7 @@ def get_title(name: str) -> str:
 
 def get_reason_title(name: str) -> str:
     """Return the label for a value of the `reason` filter."""
-    return str(SOURCE_REASONS[name].label) if name in SOURCE_REASONS else get_title(name)
+    return str(_SOURCE_REASON_LABELS.get(name) or get_title(name))
 
 
 def format_time_unit(amount: int | str, unit: str) -> str:

@@ -12,8 +12,8 @@ from django.utils.functional import lazy
 from django.utils.text import capfirst
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.common.failures.reasons import SOURCE_REASONS
 from deadletters.core.labels import get_label, get_reason_title
-from deadletters.core.source_reasons import SOURCE_REASONS
 from deadletters.filters.base import TimeRangeFilter, term
 from deadletters.filters.fields import (
     MAX_NAME,
@@ -37,7 +37,7 @@ SOURCES = {"inbox": "wh_inbox", "outbox": "wh_outbox", "perspectives": "wh_persp
 CAUSES = {cause.value: cause for cause in Cause}
 REASONS = {
     **{reason.name.lower(): int(reason) for reason in FailureReason},
-    **{name: int(reason.stored) for name, reason in SOURCE_REASONS.items()},
+    **{name: int(reason.failure_reason) for name, reason in SOURCE_REASONS.items()},
 }
 
 OTHER_SOURCES = "other"

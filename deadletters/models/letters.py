@@ -10,6 +10,7 @@ from django.db.models.functions import Left, Now
 from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
 
+from deadletters.client.messages import CELERY_FORMAT
 from deadletters.models.sources import RemoteSource
 from queues.models import Source
 from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
@@ -81,9 +82,10 @@ class DeadLetter(models.Model):
         held_by_group: The group from which the letter inherited its hold.
         decided_at: When an operator last released or reopened this letter.
         origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
-            are `label`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
+            are `label`, `message_format`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
             `unrecoverable_reason`, `warnings`, `is_read_only` and, for a Celery task, `side` and `sightings`.
         redelivered_at: When another system accepted the message of the latest recovery.
+        source_reason: The `SourceReason` of the latest failure, if its source gave one.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -137,6 +139,7 @@ class DeadLetter(models.Model):
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
     origin = models.JSONField(null=True, editable=False)
     redelivered_at = models.DateTimeField(null=True, editable=False)
+    source_reason = models.TextField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 
@@ -304,8 +307,11 @@ class DeadLetter(models.Model):
     def worker_name(self) -> str:
         """The Celery worker that reported the latest failure, or an empty string if none did. Not masked."""
         origin = self.origin or {}
-        is_from_worker = origin.get("side") == "worker" or origin.get("label") == "Celery"  # Older letters lack a side.
-        return str(origin.get("worker", origin.get("imported_from", "") if is_from_worker else ""))
+        return str(origin.get("worker", origin.get("imported_from", "") if origin.get("side") == "worker" else ""))
+
+    @property
+    def is_celery_task(self) -> bool:
+        return isinstance(self.origin, dict) and self.origin.get("message_format") == CELERY_FORMAT
 
     def has_remote_source(self) -> bool:
         """Return True if the workers of its source claim its recoveries over HTTP."""
@@ -392,6 +398,7 @@ class Occurrence(models.Model):
     skip_reason = models.TextField(null=True)
     recovery_ended_at = models.DateTimeField(null=True)
     import_key = models.UUIDField(null=True, editable=False)
+    source_reason = models.TextField(null=True, editable=False)
 
     class Meta:
         db_table = "deadletters_occurrences"

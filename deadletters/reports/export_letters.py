@@ -17,7 +17,6 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.core import permissions
-from deadletters.core.source_reasons import get_source_reason
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
@@ -108,7 +107,7 @@ LETTER_ROW = Shape(
     ),
     more_subjects=Integer(lambda letter: letter.subject_count - len(letter.first_subjects)),
     has_exact_bytes=Boolean(),
-    source_reason=Text(get_source_reason, null=True, help_text="The reason in the terms of Celery, RabbitMQ or SQS."),
+    source_reason=Text(null=True, help_text="The reason in the terms of Celery, RabbitMQ or SQS."),
 )
 LETTER = Shape(
     "Letter",

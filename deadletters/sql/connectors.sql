@@ -118,21 +118,22 @@ BEGIN
                keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
                event_data text, decoded text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
-               generation text, fingerprint text, fingerprint_version smallint), unnest(p_bodies)) AS m(
+               generation text, fingerprint text, fingerprint_version smallint, source_reason text), unnest(p_bodies)) AS m(
                dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, error_line, message_type,
                destination, stream_id, event_data, decoded, metadata, origin, item_id, recovered_number, failure_reason,
-               error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, body)
+               error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, source_reason,
+               body)
     ), created AS (
         INSERT INTO wh_dead_letters (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
                envelope_raw, envelope_bytes, origin, failure_reason, error_text, error_line, failure_detail, cause,
                attempts_when_dlq, delays_when_dlq, dead_lettered_at, first_dead_lettered_at, generation,
-               error_fingerprint, error_fingerprint_version, next_recovery_at)
+               error_fingerprint, error_fingerprint_version, source_reason, next_recovery_at)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
                deadletters_set_decoded(jsonb_build_object('event_data', m.event_data::jsonb), m.decoded),
                m.metadata, m.body, octet_length(m.body), m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
                m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
-               m.fingerprint, m.fingerprint_version, (v_due_times ->> m.dead_letter_id::text)::timestamptz
+               m.fingerprint, m.fingerprint_version, m.source_reason, (v_due_times ->> m.dead_letter_id::text)::timestamptz
           FROM messages m
          WHERE m.is_new
     ), reopened AS (
@@ -146,7 +147,7 @@ BEGIN
                                 ELSE '{}' END,
                destination = CASE WHEN NOT m.keeps_message THEN coalesce(m.destination, l.destination)
                                   ELSE l.destination END,
-               failure_reason = m.failure_reason, error_text = m.error_text,
+               failure_reason = m.failure_reason, source_reason = m.source_reason, error_text = m.error_text,
                error_line = m.error_line, failure_detail = m.failure_detail,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
                dead_lettered_at = CASE WHEN deadletters_is_probe(m.item_id) THEN l.dead_lettered_at
@@ -204,20 +205,22 @@ BEGIN
 
     WITH errors AS MATERIALIZED (
         SELECT * FROM jsonb_to_recordset(v_errors) AS r(
-               dead_letter_id uuid, number integer, failure_reason integer, error_text text, error_line text,
+               dead_letter_id uuid, number integer, failure_reason integer, source_reason text, error_text text, error_line text,
                failure_detail jsonb, attempts integer, generation text, fingerprint text, fingerprint_version smallint)
     ), occurrences AS (
         UPDATE deadletters_occurrences o
            SET failure_reason = r.failure_reason, error_text = r.error_text, failure_detail = r.failure_detail,
                attempts = r.attempts, generation = r.generation, error_fingerprint = r.fingerprint,
-               error_fingerprint_version = r.fingerprint_version
+               error_fingerprint_version = r.fingerprint_version,
+               source_reason = r.source_reason
           FROM errors r
          WHERE o.dead_letter_id = ANY (v_ids) AND o.dead_letter_id = r.dead_letter_id AND o.number = r.number
     ), letters AS (
         UPDATE wh_dead_letters l
            SET failure_reason = r.failure_reason, error_text = r.error_text, error_line = r.error_line,
                failure_detail = r.failure_detail, attempts_when_dlq = r.attempts, generation = r.generation,
-               error_fingerprint = r.fingerprint, error_fingerprint_version = r.fingerprint_version
+               error_fingerprint = r.fingerprint, error_fingerprint_version = r.fingerprint_version,
+               source_reason = r.source_reason
           FROM errors r
          WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id AND l.occurrence_count = r.number
         RETURNING l.dead_letter_id, false AS is_new, l.failure_detail

@@ -157,6 +157,7 @@ BEGIN
                       l.envelope, l.metadata, l.envelope_raw, l.envelope_bytes, NULL
                 WHERE l.origin IS NOT NULL),
            failure_reason = m.failure_reason, error_text = m.error_text, error_line = deadletters_error_line(m.error_text),
+           source_reason = NULL,  -- This failure is that of a queue, even for an imported letter.
            failure_detail = m.failure_detail, cause = m.cause, attempts_when_dlq = m.attempts, delays_when_dlq = g.delays,
            error_fingerprint = m.fingerprint, error_fingerprint_version = m.fingerprint_version,
            fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_by = p_instance_id,

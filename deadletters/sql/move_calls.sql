@@ -66,12 +66,13 @@ BEGIN
     INSERT INTO deadletters_occurrences (
            dead_letter_id, number, dead_lettered_at, dead_lettered_by, generation, cycle, cause, failure_reason,
            error_text, failure_detail, error_fingerprint, error_fingerprint_version, attempts, delays,
-           last_reported_error, import_key)
+           last_reported_error, import_key, source_reason)
     SELECT l.dead_letter_id, l.occurrence_count,
            CASE WHEN f.item_id IS NOT NULL AND deadletters_is_probe(f.item_id) THEN p_now ELSE l.dead_lettered_at END,
            l.dead_lettered_by, l.generation,
            least(f.token_cycle, l.cycle), l.cause, l.failure_reason, l.error_text, l.failure_detail, l.error_fingerprint,
-           l.error_fingerprint_version, l.attempts_when_dlq, l.delays_when_dlq, f.last_reported_error, f.import_key
+           l.error_fingerprint_version, l.attempts_when_dlq, l.delays_when_dlq, f.last_reported_error, f.import_key,
+           l.source_reason
       FROM jsonb_to_recordset(p_failures) AS f(
            dead_letter_id uuid, last_reported_error text, import_key uuid, token_cycle integer, item_id uuid)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = f.dead_letter_id LIMIT 1) l;

@@ -30,7 +30,6 @@ from deadletters.core.labels import (
     letter_count,
     source_label,
 )
-from deadletters.core.source_reasons import get_source_reason, get_system
 from deadletters.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter
@@ -131,8 +130,8 @@ def _render_inline(component: str, **context: str) -> SafeString:
 @register.filter
 def failure_label(letter: DeadLetter) -> str:
     """Return a short reason for a failure: the source's term, the handler's classification, or else the cause."""
-    if name := get_source_reason(letter):
-        return get_reason_title(name)
+    if letter.source_reason:
+        return get_reason_title(letter.source_reason)
     if letter.failure_reason not in (FailureReason.NONE, FailureReason.UNKNOWN):
         return get_title(reason_name(letter.failure_reason))
     return str(_SHORT_CAUSE_LABELS.get(letter.cause or "", _("No reason recorded")))
@@ -140,8 +139,6 @@ def failure_label(letter: DeadLetter) -> str:
 
 register.filter(described)
 register.filter("reason_title", get_reason_title)
-register.filter("source_reason", get_source_reason)
-register.filter("system", get_system)
 register.simple_tag(list_shown_queues, name="shown_queues")
 register.filter(display_name)
 register.filter(group_title)

@@ -8,7 +8,6 @@ from django.template.base import FilterExpression, Parser, Token
 from django.utils.translation import gettext as _
 
 from deadletters.core.labels import letter_count
-from deadletters.core.source_reasons import get_source_reason
 from deadletters.filters import LetterFilter
 from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS, Action, get_buttons
 from deadletters.letters.queries.counts import LetterCount
@@ -52,7 +51,7 @@ def new_fragments() -> dict[object, str]:
 def failure_key(letter: DeadLetter) -> tuple[object, ...]:
     """Return the values that a row shows below its error."""
     origin = (letter.message_type, letter.source_table, letter.destination, letter.perspective_name)
-    return (*origin, letter.failure_reason, get_source_reason(letter), letter.cause, letter.occurrence_count)
+    return (*origin, letter.failure_reason, letter.source_reason, letter.cause, letter.occurrence_count)
 
 
 @register.filter

@@ -14,9 +14,9 @@ from kombu import Connection, Queue
 from psycopg.rows import dict_row
 from psycopg.types.json import Jsonb
 
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.celery import CeleryConnector
 from queues import Failure
-from queues.core.outcomes import FailureReason
 from tests.support.whizbang import SCHEMA_SQL
 from tests.support.workers import eventually
 
@@ -308,7 +308,7 @@ class CelerySource:
             self.connector.capture.add_failure(
                 message,
                 Failure(message="ValueError: no such order"),
-                reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
+                reason=SourceReason.TASK_RAISED,
                 task_name=message.headers["task"],
                 task_id=message.headers["id"],
                 app=self.app,

@@ -1,6 +1,6 @@
 """The reasons for which a message fails."""
 
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 
 
 class FailureReason(IntEnum):
@@ -25,3 +25,42 @@ class FailureReason(IntEnum):
     BROKER_DEAD_LETTER = 17
     POISON_REDELIVERY_LOOP = 18
     UNKNOWN = 99
+
+
+class SourceReason(StrEnum):
+    """Why a message failed, in the terms of its source. Each narrows a `FailureReason`, which policies match."""
+
+    # Celery
+    TASK_REJECTED = "task_rejected", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    RETRY_EXPIRED = "retry_expired", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    MAX_RETRIES_EXCEEDED = "max_retries_exceeded", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    FAILED_AFTER_RETRIES = "failed_after_retries", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    TASK_RAISED = "task_raised", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    SOFT_TIME_LIMIT_EXCEEDED = "soft_time_limit_exceeded", FailureReason.LEASE_EXPIRED
+    TIME_LIMIT_EXCEEDED = "time_limit_exceeded", FailureReason.LEASE_EXPIRED
+    WORKER_LOST = "worker_lost", FailureReason.LEASE_EXPIRED
+    TASK_INTERRUPTED = "task_interrupted", FailureReason.LEASE_EXPIRED
+    UNREGISTERED_TASK = "unregistered_task", FailureReason.UNKNOWN
+    TASK_IGNORED = "task_ignored", FailureReason.UNKNOWN
+    TASK_REVOKED = "task_revoked", FailureReason.UNKNOWN
+    INVALID_MESSAGE = "invalid_message", FailureReason.SERIALIZATION_ERROR
+    # RabbitMQ
+    REJECTED = "rejected", FailureReason.BROKER_DEAD_LETTER
+    EXPIRED = "expired", FailureReason.BROKER_DEAD_LETTER
+    MAXLEN = "maxlen", FailureReason.BROKER_DEAD_LETTER
+    DELIVERY_LIMIT = "delivery_limit", FailureReason.POISON_REDELIVERY_LOOP
+    # Amazon SQS
+    MAX_RECEIVES_EXCEEDED = "max_receives_exceeded", FailureReason.BROKER_DEAD_LETTER
+    # Either broker, if a framework moved the message or the headers do not say why it is there
+    DEAD_LETTER_QUEUE = "dead_letter_queue", FailureReason.BROKER_DEAD_LETTER
+
+    failure_reason: FailureReason
+
+    def __new__(cls, value: str, failure_reason: FailureReason = FailureReason.UNKNOWN) -> "SourceReason":
+        member = str.__new__(cls, value)
+        member._value_ = value
+        member.failure_reason = failure_reason
+        return member
+
+
+SOURCE_REASONS = {str(reason): reason for reason in SourceReason}

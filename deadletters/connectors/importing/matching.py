@@ -25,7 +25,7 @@ from uuid import UUID, uuid5
 
 from uuid_utils.compat import uuid7
 
-from deadletters.client.messages import RECOVERED_TASK_HEADER
+from deadletters.client.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
 from deadletters.connectors.broker_tasks import decompress, identify_task
@@ -40,8 +40,7 @@ NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker.
 
 _LOCK_CANDIDATES_SQL = """
-SELECT coalesce(l.origin ->> 'side', CASE l.origin ->> 'label' WHEN 'Celery' THEN 'worker' END),
-       l.origin ->> 'sightings',
+SELECT l.origin ->> 'side', l.origin ->> 'sightings',
        l.dead_letter_id, l.source_table, l.source_id, l.original_id, l.message_type, l.destination,
        l.origin ->> 'identity', l.origin ->> 'digest',
        encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
@@ -85,7 +84,7 @@ class Arrival(NamedTuple):
             # It gets the keys that the worker's report of the same task has.
             task_name, key = task
             queue, body = message.consumer_queue or queue, decompress(message.headers, body)
-            message = replace(message, type=task_name)
+            message = replace(message, type=task_name, message_format=CELERY_FORMAT)
             side = Side.BROKER if kind.is_trusted else None  # A broker's letter takes the reports of other sources.
         names = [message.type, queue or None, *([message.variant] if message.variant else [])]
         digest = sha256(json.dumps(names).encode() + body).hexdigest()

@@ -11,10 +11,12 @@ from datetime import UTC, datetime
 from typing import Any
 from uuid import UUID
 
-from deadletters.client.messages import ORIGINAL_PROPERTY
+from deadletters import legacy_facts
+from deadletters.client.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import SOURCE_REASONS
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import ImportedMessage, Receipt
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
@@ -32,7 +34,15 @@ MESSAGE_FIELDS: Mapping[str, type] = {
 }
 """The fields that a failure record shares with a line of an import file, except `payload`, which can be any JSON."""
 
-_FAILURE_FIELDS = {**MESSAGE_FIELDS, "reason": int, "warnings": list, "worker": str, "is_rejected": bool}
+_FAILURE_FIELDS = {
+    **MESSAGE_FIELDS,
+    "reason": int,
+    "source_reason": str,
+    "message_format": str,
+    "warnings": list,
+    "worker": str,
+    "is_rejected": bool,
+}
 _TYPE_NAMES = {str: "a string", dict: "an object", list: "an array", int: "an integer", bool: "true or false"}
 _REASONS = frozenset(FailureReason)
 
@@ -112,23 +122,25 @@ def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, 
 
 
 def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
-    values = read_fields(record, _FAILURE_FIELDS)
+    values = legacy_facts.complete_record(read_fields(record, _FAILURE_FIELDS))
     if not all(isinstance(warning, str) for warning in values.get("warnings", [])):
         raise ValueError("each warning must be a string")
     # Some languages send every field that they know, as null.
     has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
     message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
-    properties = _decode_typed(values, "properties")
+    is_task = values.get("message_format") == CELERY_FORMAT
+    reason = values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN
     return ImportedMessage(
         **message,
-        label="Celery" if isinstance(properties.get(ORIGINAL_PROPERTY), dict) else "",
+        label="Celery" if is_task else "",
+        message_format=CELERY_FORMAT if is_task else "",
         identity=values.get("id") or record["record_id"],
         failure_id=record["record_id"],
         unrecoverable_reason="" if message["destination"] else "The worker did not report its destination.",
         parameters=get_parameters(record),  # Invalid names are no reason to refuse a failure.
         headers=_decode_typed(values, "headers"),
-        properties=properties,
-        reason=values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN,
+        properties=_decode_typed(values, "properties"),
+        reason=SOURCE_REASONS.get(values.get("source_reason", ""), reason),
         is_rejected=values.get("is_rejected", False),
         imported_from=values.get("worker", ""),
         warnings=values.get("warnings", [])[:MAX_WARNINGS],

@@ -13,6 +13,7 @@ from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
@@ -130,6 +131,7 @@ class RowBuilder:
             warnings.append("A header or property could not be stored exactly. Recovery sends it as text.")
         origin = {
             "label": message.label or self.connector.label,
+            "message_format": message.message_format or self.connector.message_format,
             "identity": arrival.identity,
             "digest": arrival.digest,
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
@@ -151,7 +153,8 @@ class RowBuilder:
             "decoded": worker_view,
             "metadata": metadata,
             "origin": {key: value for key, value in origin.items() if value},
-            "failure_reason": int(message.reason),
+            "failure_reason": int(message.failure_reason),
+            "source_reason": message.reason if isinstance(message.reason, SourceReason) else None,
             "error_text": failure.text if message.failure else None,
             "error_line": self.mask_error_line(failure.text)[:MAX_LINE_LENGTH] if message.failure else None,
             "failure_detail": failure.structure(),
@@ -164,7 +167,7 @@ class RowBuilder:
     def prepare_failure(self, message: ImportedMessage) -> tuple[Failure, Fingerprint]:
         """Escape, truncate and fingerprint a failure, as the drainer does for our own exceptions."""
         original, limits = message.failure or Failure(message=""), DEFAULT_LIMITS
-        key = (original.message, original.trace, repr(original.detail), message.reason)
+        key = (original.message, original.trace, repr(original.detail), message.failure_reason)
         if key not in self.errors:
             detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
             failure = Failure(
@@ -174,7 +177,7 @@ class RowBuilder:
             )
             custom_key = failure.detail.get(CUSTOM_KEY)
             fingerprint = compute_fingerprint(
-                failure.text, cause=Cause.IMPORTED, reason=message.reason, custom_key=custom_key
+                failure.text, cause=Cause.IMPORTED, reason=message.failure_reason, custom_key=custom_key
             )
             self.errors[key] = failure, fingerprint
         failure, fingerprint = self.errors[key]

@@ -8,9 +8,9 @@ from django.db import DataError, Error
 
 from deadletters.common import typed_json
 from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.base import Connector, ImportedMessage
 from deadletters.connectors.importing.storage import StoredMessage, store_messages
-from queues.core.outcomes import FailureReason
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate, mask_tokens
 
@@ -55,7 +55,7 @@ def _split(message: ImportedMessage, problem: str) -> Iterator[ImportedMessage]:
             destination=None,
             identity=f"{message.identity!a} part {number}" if message.identity else None,
             failure=Failure(message="The message could not be stored as it was.", trace=problem),
-            reason=FailureReason.SERIALIZATION_ERROR,
+            reason=SourceReason.INVALID_MESSAGE,
             unrecoverable_reason=(
                 f"The payload is part {number} of {len(starts)} of a copy of the message: a line of JSON with its "
                 "headers and other fields, followed by its body."

@@ -9,8 +9,8 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.errors.fingerprints import CUSTOM_KEY
-from queues.core.outcomes import FailureReason
 
 _TYPE_HEADERS = ("MT-Fault-MessageType", "NServiceBus.EnclosedMessageTypes", "__TypeId__", "ce-type", "task", "type")
 _REASONS = {
@@ -48,7 +48,7 @@ class Diagnosis:
     is_moved_by_name: bool = False
     failed_at: datetime | None = None
     attempts: int = 0
-    reason: FailureReason = FailureReason.BROKER_DEAD_LETTER
+    reason: SourceReason = SourceReason.DEAD_LETTER_QUEUE
 
 
 def diagnose(
@@ -140,7 +140,7 @@ def _read_death(entry: Mapping[str, Any]) -> Diagnosis:
         expiration=_get_text(entry, "original-expiration") or None,
         failed_at=_parse_time(entry.get("time")),
         attempts=count if isinstance(count, int) else 0,
-        reason=FailureReason.POISON_REDELIVERY_LOOP if reason == "delivery_limit" else FailureReason.BROKER_DEAD_LETTER,
+        reason=SourceReason(reason) if reason in _REASONS else SourceReason.DEAD_LETTER_QUEUE,
     )
 
 

@@ -17,7 +17,6 @@ from django.core.exceptions import ValidationError
 from deadletters.core.db import fetch_all
 from deadletters.core.digests import get_sort_key, get_sort_salt
 from deadletters.core.labels import display_name, get_reason_title
-from deadletters.core.source_reasons import SOURCE_REASON_SQL
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter, reason_name
 from deadletters.letters.search import fold
 from deadletters.models import RecoveryStatus
@@ -152,7 +151,7 @@ SELECT *, sum(total) OVER () AS scanned
          GROUP BY value) counts
 """  # noqa: S608 - built from constants
 
-_REASON_COLUMNS = f"failure_reason, {SOURCE_REASON_SQL} AS source_reason"
+_REASON_COLUMNS = "failure_reason, source_reason"
 _NEWEST_BY_REASON = f"""
 SELECT newest.* FROM unnest(%(reasons)s::int[]) v (value) CROSS JOIN LATERAL (
        SELECT {_REASON_COLUMNS}, recovery_status, dead_lettered_at FROM wh_dead_letters WHERE failure_reason = v.value

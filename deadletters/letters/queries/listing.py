@@ -21,8 +21,8 @@ from django.db.models.functions import Coalesce, Left
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from deadletters.common.failures.reasons import SOURCE_REASONS
 from deadletters.conf import conf
-from deadletters.core.source_reasons import SOURCE_REASONS, has_source_reason
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters import SOURCES, STATUSES, Cursor, CursorPage, LetterFilter
 from deadletters.letters import search
@@ -288,7 +288,8 @@ def _apply_indexed_filters(
     lookups = {
         "recovery_status": STATUSES.get(filters.status),
         "source_table": filters.source_table,
-        "failure_reason": None if filters.reason in SOURCE_REASONS else filters.reason_number,
+        "failure_reason": filters.reason_number,  # Its index also serves a source's reason.
+        "source_reason": SOURCE_REASONS.get(filters.reason),
         "stream_id": filters.stream_id,
         "error_fingerprint": filters.fingerprint or None,
         "dead_lettered_at__gte": since or EARLIEST_TIME,
@@ -300,8 +301,6 @@ def _apply_indexed_filters(
         letters = letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])
     if filters.is_other_source:
         letters = letters.exclude(source_table__in=list(SOURCES.values()))
-    if filters.reason in SOURCE_REASONS:
-        letters = letters.filter(has_source_reason(filters.reason))
     if filters.again:
         letters = letters.filter(occurrence_count__gt=1)
     if filters.type:

@@ -20,6 +20,7 @@ LIST_FIELDS = (
     "source_table",
     "message_type",
     "failure_reason",
+    "source_reason",
     "cause",
     "origin",
     "error_line",

@@ -12,7 +12,6 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label, get_reason_title
-from deadletters.core.source_reasons import get_occurrence_reason, get_system
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.models import (
     DeadLetter,
@@ -209,16 +208,17 @@ def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id:
     if occurrence.number > 1:
         title = _("Dead-lettered again (occurrence %(number)s)") % {"number": occurrence.number}
     error_line = mask_error_line(occurrence.error_text or "")
-    if reason := get_occurrence_reason(letter, occurrence, error_line):
-        title += " · " + get_reason_title(reason)
+    if occurrence.source_reason:
+        title += " · " + get_reason_title(occurrence.source_reason)
     if occurrence.generation:
         title += " · " + _("build %(build)s") % {"build": occurrence.generation}
     yield Event(at=occurrence.dead_lettered_at, kind="dead-lettered", title=title, text=error_line)
 
     outcome = occurrence.outcome
     if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:
-        is_task = get_system(letter) == "Celery"
-        title = _("Recovered: the task succeeded") if is_task else _("Recovered: the message was processed")
+        title = (
+            _("Recovered: the task succeeded") if letter.is_celery_task else _("Recovered: the message was processed")
+        )
         yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=title)
     if outcome == RecoveryOutcome.REDELIVERED and occurrence.recovery_ended_at:
         yield Event(at=occurrence.recovery_ended_at, kind="sent", title=str(RecoveryOutcome.REDELIVERED.label))

@@ -12,8 +12,8 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_letter
+from deadletters.client.messages import CELERY_FORMAT
 from deadletters.common import typed_json
-from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message, field_error
@@ -189,7 +189,7 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
     metadata = typed_json.decode(json.loads(letter.metadata))
     headers, properties = metadata["headers"], metadata["properties"]
     connector = get_connectors().get(letter.source_table)  # It may have been removed from the settings.
-    is_for_celery = isinstance(connector, CeleryConnector) or letter.origin.get("label") == CeleryConnector.label
+    is_for_celery = letter.is_celery_task or (connector is not None and connector.message_format == CELERY_FORMAT)
     if not celery_tasks.is_allowed_edit(
         before, after, headers=headers, content_type=properties.get("content_type"), is_for_celery=is_for_celery
     ):

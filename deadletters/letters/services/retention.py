@@ -17,12 +17,13 @@ from uuid import UUID
 from django.core.exceptions import ValidationError
 from django.core.files.base import ContentFile
 from django.core.files.storage import storages
-from django.db import DataError, IntegrityError, OperationalError, transaction
+from django.db import DataError, IntegrityError, OperationalError, connection, transaction
 from django.db.models import BooleanField, Exists, OuterRef, Q, QuerySet
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Greatest
 from uuid_utils.compat import uuid7
 
+from deadletters import legacy_facts
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.core import permissions
@@ -60,6 +61,11 @@ COLUMN_CHANGES: Mapping[int, Mapping[str, Mapping[str, str | None]]] = {
 A new column needs no new version if it is nullable or has a default. Lines without a version are version 1.
 """
 ARCHIVE_VERSION = max(COLUMN_CHANGES)
+
+_READ_VERSION_SQL = """
+SELECT coalesce((line ->> 'version')::integer, 1), line #> '{wh_dead_letters,0}' ? 'source_reason'
+  FROM (SELECT %s::jsonb AS line) archive
+"""
 
 _IS_GROUP_HELD = RawSQL(
     "(SELECT holding_group FROM deadletters_get_restriction(wh_dead_letters.dead_letter_id, now())) IS NOT NULL",
@@ -166,7 +172,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     try:
         for _number, content in read_lines(file):
             line = content.decode()
-            ((version,),) = fetch_all("SELECT coalesce((%s::jsonb ->> 'version')::integer, 1)", [line])
+            ((version, has_facts),) = fetch_all(_READ_VERSION_SQL, [line])
             if not 1 <= version <= ARCHIVE_VERSION:
                 message = (
                     f"The archive has format version {version}, but this installation reads only versions 1 to"
@@ -178,6 +184,8 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
                 continue
             columns = json.dumps(_describe_columns(version), default=str)
             ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, columns])
+            if letter_id and not has_facts:
+                legacy_facts.complete_letters(connection, letter_id)
             if letter_id:
                 log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
             counts["restored" if letter_id else "skipped"] += 1

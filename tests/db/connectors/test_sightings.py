@@ -13,6 +13,7 @@ from django.db import connections
 from django.utils import timezone
 
 from deadletters.client.messages import restart_task
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import Batch, SourceKind
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
@@ -62,6 +63,15 @@ def test_workers_name_and_parameters_reach_the_letter(order):
     letter = DeadLetter.objects.get()
     assert json.loads(letter.metadata)["parameters"] == "order_id"
     assert letter.worker_name == "worker-1"
+
+
+@ORDERS
+def test_workers_reason_replaces_that_of_the_broker(order):
+    for side in order:
+        report(side, reason=SourceReason.TASK_REJECTED if side == "worker" else SourceReason.REJECTED)
+
+    letter = DeadLetter.objects.get()
+    assert letter.source_reason == letter.occurrences.get().source_reason == "task_rejected"
 
 
 @ORDERS

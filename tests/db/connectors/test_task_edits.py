@@ -95,7 +95,7 @@ def test_nothing_else_can_be_edited(memory, lead, before, after, fields):
 
 
 def test_anything_that_the_celery_connector_captured_counts_as_a_task(memory, lead):
-    memory.label = celery.CeleryConnector.label
+    memory.message_format = celery.CeleryConnector.message_format
 
     with pytest.raises(ValidationError):
         save(add(memory, {"a": 1}, headers={}), lead, {"callbacks": [REFUND]})

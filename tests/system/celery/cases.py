@@ -27,6 +27,7 @@ class Expected:
     Attributes:
         runs: How often it starts in each round, or the permitted numbers.
         error: A pattern for the first line of its letter's error, or None if its failure needs no letter.
+        reason: The `source_reason` of its first failure, if the case is about that.
         has_warning: Whether its letter must or must not have a warning. A needless one prevents automatic recovery.
         has_own_limits: Its message only repeats the time limits of the task, so recovery must drop them.
         queue: The queue in which it fails, unless its routing key names that queue.
@@ -35,6 +36,7 @@ class Expected:
 
     runs: tuple[int | Container[int], ...]
     error: str | None = None
+    reason: str | None = None
     has_warning: bool | None = None
     has_own_limits: bool = False
     queue: str | None = None
@@ -138,7 +140,7 @@ case("terminate", RUNS_ONCE, needs=(PROCESSES, CONTROL))
 
 # Exceptions
 case("fail", FAILS_PLAINLY, lambda s: s("fail", {"id": 42}, cart=UUID(int=7), total=Decimal("1.50"), note="é\u2028"))
-case("fail_late", FAILS)
+case("fail_late", fails(reason="task_raised"))
 case("fail_late_without_ack", FAILS)
 case("fail_expectedly", FAILS)
 case("fail_tracked", FAILS)
@@ -155,18 +157,18 @@ case("raise_group", fails("ExceptionGroup|CardDeclined"))
 case("raise_cancelled", FAILS, needs=(SURVIVAL,))
 case("raise_base_exception", FAILS, needs=(SURVIVAL,))
 case("call_exit", fails("SystemExit|WorkerLostError"), needs=(SURVIVAL,))
-case("reject", fails("Not for us"))
-case("reject_late", fails("Not for us"))
-case("requeue_after_ack", fails("Not for us"), lambda s: s("reject", requeue=True))
+case("reject", fails("Not for us", reason="task_rejected"))
+case("reject_late", fails("Not for us", reason="task_rejected"))
+case("requeue_after_ack", fails("Not for us", reason="task_rejected"), lambda s: s("reject", requeue=True))
 case("fail_then_ignore", FAILS)
 
 # Time limits and lost processes
-case("soft_limit", fails(has_own_limits=True), needs=(SOFT_LIMITS,))
-case("hard_limit", fails("TimeLimitExceeded", has_own_limits=True), needs=(HARD_LIMITS,))
+case("soft_limit", fails(reason="soft_time_limit_exceeded", has_own_limits=True), needs=(SOFT_LIMITS,))
+case("hard_limit", fails("TimeLimitExceeded", reason="time_limit_exceeded", has_own_limits=True), needs=(HARD_LIMITS,))
 case("hard_limit_late", fails("TimeLimitExceeded", has_own_limits=True), needs=(HARD_LIMITS,))
 case("fail_with_limits", fails(has_own_limits=True))
 case("other_limits", FAILS, lambda s: s("fail_with_limits").set(time_limit=900, soft_time_limit=800))
-case("crash", fails("WorkerLostError"), needs=(PROCESSES,))
+case("crash", fails("WorkerLostError", reason="worker_lost"), needs=(PROCESSES,))
 case(
     "crash_with_other_limits",
     fails("WorkerLostError"),
@@ -178,8 +180,8 @@ case("crash_late", fails("WorkerLostError"), needs=(PROCESSES,))
 # Retries
 case("retry", fails(runs=(3, 3, 1)))
 case("retry_late", fails(runs=(3, 3, 1)))
-case("autoretry", fails(runs=(3, 3, 1), has_warning=False))
-case("retry_without_error", fails(runs=(2, 2, 1)))
+case("autoretry", fails(reason="failed_after_retries", runs=(3, 3, 1), has_warning=False))
+case("retry_without_error", fails(reason="max_retries_exceeded", runs=(2, 2, 1)))
 case("retry_then_fail", fails(runs=(2, 2, 2)))
 case("retry_without_throwing", fails(runs=(2, 2, 2)))
 case("retry_with_other_arguments", fails(runs=(2, 2, 2)), lambda s: s("retry_with_other_arguments", 1))

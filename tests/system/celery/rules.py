@@ -154,6 +154,8 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
         yield f"rule 1: it failed {len(failures)} times, but the letter counts {letter.occurrence_count}"
     elif not re.search(failures[-1].error, _get_headline(letter)):
         yield f"rule 1: the error is {failures[-1].error}, but the letter is headed by {_get_headline(letter)!r}"
+    if round_number == 0 and history.expected.reason not in (None, letter.source_reason):
+        yield f"rule 4: the reason is {history.expected.reason}, but the letter has {letter.source_reason}"
     if latest.name == "failed after its work" and not warnings:
         yield "rule 4: its work was done, but the letter has no warning"
     if latest.name == "failed" and history.expected.has_warning and not warnings:

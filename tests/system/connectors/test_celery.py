@@ -23,7 +23,6 @@ from deadletters.client.brokers import describe_broker
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
-from deadletters.core.source_reasons import get_source_reason
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import circuits
@@ -211,7 +210,7 @@ def test_each_kind_of_failure_has_its_reason_and_our_own_tasks_have_no_letter(wo
 
     reasons = dict(DeadLetter.objects.values_list("message_type", "failure_reason"))
     assert reasons == {**expected, "record": FailureReason.SERIALIZATION_ERROR}
-    terms = {get_source_reason(letter) for letter in DeadLetter.objects.all()}
+    terms = {letter.source_reason for letter in DeadLetter.objects.all()}
     assert terms == {"task_raised", "soft_time_limit_exceeded", "unregistered_task", "invalid_message"}
     assert bytes(DeadLetter.objects.get(message_type="record").envelope_raw) == refused
     assert not (tmp_path / "unpickled").exists()

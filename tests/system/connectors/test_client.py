@@ -24,10 +24,10 @@ from deadletters.client.directories import SpoolLocation
 from deadletters.client.remote import RemoteDashboard
 from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
 from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
-from queues.core.outcomes import FailureReason
 from tests.support.workers import ROOT, TIMEOUT, eventually
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -135,7 +135,7 @@ class Service:
         self.capture.add_failure(
             message,
             Failure(message="ValueError: no"),
-            reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
+            reason=SourceReason.TASK_RAISED,
             task_name="charge",
             task_id=task_id,
             app=current_app,

@@ -30,6 +30,7 @@ def test_typed_attributes_survive_redelivery(sqs, lea):
     assert message["MessageAttributes"].pop(TOKEN_HEADER)
     assert ([message["Body"].encode()], message["MessageAttributes"]) == (bodies, ATTRIBUTES)
     assert (letter.message_type, letter.destination) == ("shop.Charge", sqs.queue)
+    assert letter.source_reason == "max_receives_exceeded"
 
 
 @pytest.mark.slow

@@ -109,3 +109,13 @@ def test_malformed_headers_are_tolerated(value):
         for name in headers:
             assert isinstance(diagnose({**headers, name: value}, "errors").queue, str)
             assert isinstance(get_message_type({**headers, name: value}), str)
+
+
+@pytest.mark.parametrize("reason", ["rejected", "expired", "maxlen", "delivery_limit"])
+def test_reason_is_that_of_rabbitmq(reason):
+    assert diagnose({"x-death": [{"queue": "orders", "reason": reason}]}, "dead").reason == reason
+
+
+@pytest.mark.parametrize("headers", [{}, MASSTRANSIT, {"x-death": [{"queue": "orders", "reason": "worker_lost"}]}])
+def test_any_other_reason_is_only_a_move(headers):
+    assert diagnose(headers, "dead").reason == "dead_letter_queue"

@@ -248,6 +248,16 @@ def test_remote_worker_leaves_the_letter_of_a_broker_alone_and_warns_on_its_own(
     assert "warnings" not in before["origin"]
 
 
+def test_remote_worker_gains_no_trust_from_the_facts_that_it_states(worker, import_task):
+    import_task()
+    before = DeadLetter.objects.values().get()
+
+    letter = worker.fail(**TASK, message_format="celery", source_reason="rejected", side="broker", label="RabbitMQ")
+
+    assert (letter.source_table, letter.source_reason, letter.origin["side"]) == ("billing", "rejected", "worker")
+    assert DeadLetter.objects.values().get(pk=before["dead_letter_id"]) == before
+
+
 def test_only_celery_letters_have_the_edit_rules_of_celery(worker):
     task, other = worker.fail(body=TASK_BODY, properties={"deadletters": {}}), worker.fail(id="2", body=TASK_BODY)
     chained = '[[], {}, {"chain": [{"task": "other"}]}]'

@@ -2,12 +2,15 @@
 
 import pytest
 
-from deadletters.core.source_reasons import SOURCE_REASONS
+from deadletters.common.failures.reasons import SOURCE_REASONS
+from deadletters.connectors.storage import store_messages
+from deadletters.core.labels import get_reason_title
 from deadletters.groups.rollup import roll_up
 from deadletters.models import DeadLetter, FailureGroup
 from queues import send
 from queues.core.registry import Registry
 from queues.models import InboxMessage, OutboxMessage, SourcePause
+from tests.support.connectors import MemoryConnector, build_message
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.listing import get_row_ids
@@ -15,52 +18,23 @@ from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
-FAILURES = {
-    "task_rejected": ("Celery", 5, 1, "celery.exceptions.Reject: ('no', False)"),
-    "retry_expired": ("Celery", 5, 2, "The task failed, and its retry expired."),
-    "max_retries_exceeded": ("Celery", 5, 4, "celery.exceptions.MaxRetriesExceededError: Can't retry"),
-    "failed_after_retries": ("Celery", 5, 4, "KeyError: 'CHF'"),
-    "task_raised": ("Celery", 5, 1, "shop.Rejected: TimeLimitExceeded"),
-    "soft_time_limit_exceeded": ("Celery", 6, 1, "billiard.exceptions.SoftTimeLimitExceeded: SoftTimeLimitExceeded()"),
-    "time_limit_exceeded": ("RabbitMQ", 6, 1, "billiard.exceptions.TimeLimitExceeded: TimeLimitExceeded(1,)"),
-    "worker_lost": ("Celery", 6, 1, "billiard.exceptions.WorkerLostError: Worker exited prematurely"),
-    "task_interrupted": ("Celery", 6, 1, "The worker cancelled the task, because it shut down or lost its broker."),
-    "unregistered_task": ("Celery", 99, 0, "celery.exceptions.NotRegistered: 'shop.charge'"),
-    "task_ignored": ("Celery", 99, 1, "The recovered task raised Ignore."),
-    "task_revoked": ("Celery", 99, 1, "The recovered task was revoked."),
-    "invalid_message": ("Celery", 3, 0, "ValueError: The message is not a Celery task."),
-    "rejected": ("RabbitMQ", 17, 1, "A consumer rejected the message in the queue orders."),
-    "expired": ("RabbitMQ", 17, 1, "The message expired in the queue orders."),
-    "maxlen": ("RabbitMQ", 17, 1, "The message was dropped to keep to the length limit in the queue orders."),
-    "delivery_limit": ("RabbitMQ", 18, 1, "The message reached the delivery limit in the queue orders."),
-    "max_receives_exceeded": ("Amazon SQS", 17, 3, "The message was moved to the dead-letter queue orders-dlq."),
-    "dead_letter_queue": ("RabbitMQ", 17, 0, "System.TimeoutException: Too slow"),
-}
 
-
-def import_letter(label, reason, attempts, error):
-    return create_letter(
-        source_table="billing",
-        cause="imported",
-        origin={"label": label},
-        failure_reason=reason,
-        attempts_when_dlq=attempts,
-        error=error,
-    )
+def import_letter(name):
+    (stored,) = store_messages(MemoryConnector("billing"), [build_message(reason=SOURCE_REASONS[name])])
+    return DeadLetter.objects.get(pk=stored.dead_letter_id)
 
 
 def test_list_and_filter_agree_on_the_reason_of_each_source(page):
-    assert FAILURES.keys() == SOURCE_REASONS.keys()
-    letters = {name: import_letter(*failure) for name, failure in FAILURES.items()}
+    letters = {name: import_letter(name) for name in SOURCE_REASONS}
 
     for name, letter in letters.items():
         response = page.get("/letters/", {"reason": name})
         assert get_row_ids(response) == [letter.pk]
-        assert get_text(response, ".letter-reason") == SOURCE_REASONS[name].label
+        assert get_text(response, ".letter-reason") == get_reason_title(name)
 
 
 def test_letter_page_uses_the_reason_of_its_source(page):
-    text = get_text(page.get(import_letter(*FAILURES["time_limit_exceeded"]).get_absolute_url()), "main")
+    text = get_text(page.get(import_letter("time_limit_exceeded").get_absolute_url()), "main")
 
     assert text.count("Time limit exceeded") == 3  # The header, the details and the timeline.
     assert "Lease expired" not in text
@@ -69,7 +43,7 @@ def test_letter_page_uses_the_reason_of_its_source(page):
 @pytest.mark.parametrize("source", ["", "billing"])
 def test_each_row_by_reason_counts_the_letters_that_it_links_to(page, source):
     for name in ("task_raised", "task_raised", "worker_lost"):
-        import_letter(*FAILURES[name])
+        import_letter(name)
     create_letter(source_table="billing", failure_reason=5)
 
     rows = select(page.get("/groups/", {"by": "reason", "source": source}), "tbody tr")
@@ -133,7 +107,7 @@ class TestTeamWithoutQueues:
     def _only_celery(self, monkeypatch, settings):
         monkeypatch.setattr("deadletters.operations.queries.usage.registry", Registry())
         settings.QUEUES = {**settings.QUEUES, "ROUTES": {}}
-        import_letter(*FAILURES["task_raised"])
+        import_letter("task_raised")
 
     def count_panels(self, page):
         """Return the numbers of navigation links, overview sections and cards."""

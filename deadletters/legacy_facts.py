@@ -1,0 +1,79 @@
+"""Derive `source_reason` and `message_format` for the letters and records of version 0.1.0, which had neither.
+
+A migration does so for the database. Archives, spools and the reports of older clients are completed on arrival.
+The labels and error texts below are those of 0.1.0, so they must not change.
+"""
+
+import re
+from typing import Any
+from uuid import UUID
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+# (source_reason, failure_reason, fewest attempts, pattern in the error's first line). The first match applies.
+_RULES = [
+    ("task_rejected", 5, 0, "^(celery[.]exceptions[.])?Reject(:|$)"),
+    ("retry_expired", 5, 0, "^The task failed, and its retry expired"),
+    ("max_retries_exceeded", 5, 0, "^[a-z.]*MaxRetriesExceededError"),
+    ("failed_after_retries", 5, 2, ""),
+    ("task_raised", 5, 0, ""),
+    ("soft_time_limit_exceeded", 6, 0, "SoftTimeLimitExceeded"),
+    ("time_limit_exceeded", 6, 0, "TimeLimitExceeded"),
+    ("worker_lost", 6, 0, "WorkerLostError"),
+    ("task_interrupted", 6, 0, ""),
+    ("unregistered_task", 99, 0, "^[a-z.]*NotRegistered"),
+    ("task_ignored", 99, 0, "^The recovered task raised Ignore"),
+    ("task_revoked", 99, 0, "^The recovered task was revoked"),
+    ("invalid_message", 3, 0, ""),
+    ("rejected", 17, 0, "^A consumer rejected the message"),
+    ("expired", 17, 0, "^The message expired"),
+    ("maxlen", 17, 0, "^The message was dropped to keep"),
+    ("delivery_limit", 18, 0, ""),
+    ("max_receives_exceeded", 17, 1, "^The message was moved to the dead-letter queue"),
+    ("dead_letter_queue", 17, 0, ""),
+]
+
+
+def complete_record(record: dict[str, Any]) -> dict[str, Any]:
+    """Return the validated fields of a failure record, with the facts that an older Celery worker has left out."""
+    if "message_format" in record or not isinstance(record.get("properties", {}).get("deadletters"), dict):
+        return record
+    line = record.get("error", "")[:300].partition("\n")[0]
+    names = (
+        name
+        for name, reason, attempts, pattern in _RULES
+        if record.get("reason") == reason and record.get("attempts", 0) >= attempts and re.search(pattern, line)
+    )
+    return {"message_format": "celery", "source_reason": next(names, ""), **record}
+
+
+def _build_case(attempts_sql: str, line_sql: str) -> str:
+    branches = " ".join(
+        f"WHEN failure_reason = {reason} AND {attempts_sql} >= {attempts} AND coalesce({line_sql}, '') ~ '{pattern}'"
+        f" THEN '{name}'"
+        for name, reason, attempts, pattern in _RULES
+    )
+    return f"CASE WHEN cause = 'imported' THEN CASE {branches} END END"
+
+
+_COMPLETE_LETTERS_SQL = f"""
+WITH letters AS (
+    UPDATE wh_dead_letters
+       SET source_reason = {_build_case("attempts_when_dlq", "error_line")},
+           origin = CASE WHEN origin ->> 'label' = 'Celery' THEN '{{"message_format": "celery", "side": "worker"}}'
+                         WHEN origin ->> 'side' = 'broker' THEN '{{"message_format": "celery"}}'
+                         ELSE '{{}}'::jsonb END || origin
+     WHERE origin ->> 'label' IN ('Celery', 'RabbitMQ', 'Amazon SQS')
+       AND (%(letter_id)s::uuid IS NULL OR dead_letter_id = %(letter_id)s)
+    RETURNING dead_letter_id
+)
+UPDATE deadletters_occurrences o
+   SET source_reason = {_build_case("attempts", "split_part(left(error_text, 300), chr(10), 1)")}
+  FROM letters WHERE o.dead_letter_id = letters.dead_letter_id
+"""  # noqa: S608 - built from constants
+
+
+def complete_letters(connection: BaseDatabaseWrapper, letter_id: UUID | None = None) -> None:
+    """Store the facts of one letter, or of all, and those of their occurrences."""
+    with connection.cursor() as cursor:
+        cursor.execute(_COMPLETE_LETTERS_SQL, {"letter_id": letter_id})
