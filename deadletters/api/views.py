@@ -63,7 +63,7 @@ CREATED = HTTPStatus.CREATED
 
 @dataclass(frozen=True, kw_only=True)
 class ErrorGroupFilter(GroupFilter):
-    """The group list's filter without `by`. The other groupings are counts rather than groups."""
+    """The group list's filter without `by`. Counts by message type are not groups."""
 
     by: str = field(default="error")
 

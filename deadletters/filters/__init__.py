@@ -18,7 +18,7 @@ To add a list, subclass `ListFilter`, choose a cursor from `pagination.py` and r
 from deadletters.filters.audit import AuditFilter
 from deadletters.filters.base import SIZES, Chip, ListFilter
 from deadletters.filters.fields import MAX_TEXT, UNASSIGNED, parse_uuid
-from deadletters.filters.groups import FACET_SORTS, GROUP_SORTS, GROUP_STATES, GROUPED_BY, GroupFilter
+from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS, GroupFilter
 from deadletters.filters.letters import (
     AGAIN,
     CAUSES,
@@ -48,7 +48,6 @@ __all__ = [
     "AGAIN",
     "CAUSES",
     "DISPOSITIONS",
-    "FACET_SORTS",
     "GROUPED_BY",
     "GROUP_SORTS",
     "GROUP_STATES",
@@ -62,6 +61,7 @@ __all__ = [
     "SIZES",
     "SOURCES",
     "STATUSES",
+    "TYPE_SORTS",
     "UNASSIGNED",
     "AuditFilter",
     "Chip",

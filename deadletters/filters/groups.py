@@ -27,17 +27,9 @@ GROUP_SORTS = {
     "total": _("Total letters"),
     "rate": _("Recent failures"),
 }
-GROUPED_BY = {
-    "error": _("error"),
-    "type": _("message type"),
-    "reason": _("failure reason"),
-    "destination": _("destination"),
-    "subject": _("subject"),
-    "stream": _("stream"),
-    "build": _("build"),
-}
-FACET_SORTS = ("last_seen", "open", "total")
-"""The sort orders available when letters are not grouped by error."""
+GROUPED_BY = {"error": _("error"), "type": _("message type")}
+TYPE_SORTS = ("last_seen", "open", "total")
+"""The sort orders available when letters are grouped by message type."""
 
 _CursorClass = type[AnyCursor]  # Inside GroupFilter, `type` is a filter term.
 
@@ -46,8 +38,7 @@ _CursorClass = type[AnyCursor]  # Inside GroupFilter, `type` is a filter term.
 class GroupFilter(ListFilter):
     """Selects and sorts failure groups.
 
-    With a `by` other than the default, the list shows facets instead: letter counts per message type, build and so
-    on. Facets support only `source`, `q` and `FACET_SORTS`.
+    With `by="type"`, the list counts letters by message type, and supports only `source`, `q` and `TYPE_SORTS`.
 
     With a `source`, counts and times cover only the letters from that source.
     """
@@ -71,7 +62,7 @@ class GroupFilter(ListFilter):
         if self.is_by_error:
             return
         unsupported = [name for name in self.terms if name not in ("source", "q")]
-        if self.sort not in FACET_SORTS:
+        if self.sort not in TYPE_SORTS:
             unsupported.append("sort")
         errors = {
             name: ValidationError(
@@ -90,7 +81,7 @@ class GroupFilter(ListFilter):
 
     @property
     def is_by_error(self) -> bool:
-        """True if the list shows failure groups rather than facets."""
+        """True if the list shows failure groups rather than message types."""
         return self.by == "error"
 
     @property
@@ -106,5 +97,5 @@ class GroupFilter(ListFilter):
     def describe(self, display_values: Mapping[str, str] | None = None) -> str:
         if self.is_by_error:
             return super().describe(display_values)
-        title = _("Dead letters by %(attribute)s") % {"attribute": GROUPED_BY[self.by]}
+        title = str(_("Dead letters by message type"))
         return title if self.is_empty else f"{title} ({', '.join(map(str, self.chips()))})"

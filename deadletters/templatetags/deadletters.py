@@ -138,7 +138,6 @@ def failure_label(letter: DeadLetter) -> str:
 
 
 register.filter(described)
-register.filter("reason_title", get_reason_title)
 register.simple_tag(list_shown_queues, name="shown_queues")
 register.filter(display_name)
 register.filter(group_title)

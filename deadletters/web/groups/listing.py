@@ -21,9 +21,9 @@ from django_htmx.http import push_url
 
 from deadletters.core import permissions, visits
 from deadletters.core.exceptions import StaleChange, error_message
-from deadletters.filters import FACET_SORTS, GROUP_SORTS, GROUP_STATES, GROUPED_BY, SIZES, GroupFilter
+from deadletters.filters import GROUP_SORTS, GROUP_STATES, GROUPED_BY, SIZES, TYPE_SORTS, GroupFilter
 from deadletters.groups import merging, services
-from deadletters.groups.queries import facets, group_rows, listing, lookup
+from deadletters.groups.queries import group_rows, listing, lookup, message_types
 from deadletters.letters.queries.sources import check_source, list_sources
 from deadletters.models import FailureGroup
 from deadletters.web.common.decorators import require_permission
@@ -36,12 +36,20 @@ from deadletters.web.groups.forms import BulkTriageForm, MergeForm, SeenGroup
 NEW_GROUPS_CAP = 100
 
 _HEX_ID = re.compile("[0-9a-f]{32}")
+_BOOKMARKED_TABS: dict[str, tuple[str, list[str]]] = {
+    "subject": ("deadletters:subject_list", ["q"]),
+    **dict.fromkeys(["reason", "destination", "stream", "build"], ("deadletters:group_list", ["source", "sort"])),
+}
+"""The page that replaces each tab of version 0.1.0, and the parameters that it keeps."""
 
 
 @require_permission(permissions.VIEW)
 @require_safe
 def group_list(request: HttpRequest) -> HttpResponse:
-    """Show a page of groups, or of letter counts by another attribute. An invalid filter gets a 400 response."""
+    """Show a page of groups, or of letter counts by message type. An invalid filter gets a 400 response."""
+    if request.GET.get("by") in _BOOKMARKED_TABS:
+        url_name, kept = _BOOKMARKED_TABS[request.GET["by"]]
+        return redirect(reverse(url_name, query={name: request.GET[name] for name in kept if name in request.GET}))
     is_fragment = wants_fragment(request)
     template = "deadletters/groups/_results.html" if is_fragment else "deadletters/groups/list.html"
     now = timezone.now()
@@ -56,8 +64,8 @@ def group_list(request: HttpRequest) -> HttpResponse:
 
     context |= {"filters": filters, "values": vars(filters), "source": filters.source}
     if not filters.is_by_error:
-        context["page"] = facets.get_facet_page(filters)
-        context["sorts"] = {name: GROUP_SORTS[name] for name in FACET_SORTS}
+        context["page"] = message_types.get_page(filters)
+        context["sorts"] = {name: GROUP_SORTS[name] for name in TYPE_SORTS}
     else:
         if not is_fragment:
             visits.record_visit(request.session)

@@ -180,7 +180,7 @@ FILTERS = {
     ],
     "group_list": [
         *(f"state={state}&sort={sort}" for state, sort in zip(GROUP_STATES, cycle(GROUP_SORTS))),
-        *(f"by={by}" for by in GROUPED_BY if by != "reason"),  # reason links use the code as their title
+        *(f"by={by}" for by in GROUPED_BY),
         *("by=type&owner=δ", "sort=1", "owner=δ&type=δ&q=δ"),
     ],
     "run_list": [f"state={state}&kind=replay&actor=δ&build=δ" for state in RUN_STATES],

@@ -199,15 +199,14 @@ def test_invalid_filter_is_rejected(page, query, headers):
     assert select(response, "#results [role=alert]")
 
 
-@pytest.mark.parametrize("by", ["error", "type", "reason", "destination", "subject", "stream", "build"])
+@pytest.mark.parametrize("by", ["error", "type"])
 def test_query_count_does_not_grow_with_rows(page, by):
     page.get(LIST)
     query_counts = []
     for size in (1, 6):
         for number in range(size):
             name = f"n{number}"
-            fields = {"message_type": name, "destination": name, "generation": name, "stream_id": uuid4()}
-            add_letter(create_group(), subjects=[("order", name)], failure_reason=number, **fields)
+            add_letter(create_group(), subjects=[("order", name)], message_type=name)
         rollup.roll_up()
         with CaptureQueriesContext(connection) as queries:
             page.get(LIST, {"by": by})

@@ -312,7 +312,6 @@ def test_reindex_rebuilds_current_views(page):
         ("/letters/?generation=", "generation"),
         ("/groups/?type=", "message_type"),
         ("/groups/?by=type&q=", "message_type"),
-        ("/groups/?by=build&q=", "generation"),
     ],
 )
 def test_exact_filter_does_not_confirm_a_masked_value(page, settings, url, field):
@@ -344,10 +343,10 @@ def test_cursor_does_not_show_a_plain_hash_of_a_subject(page):
     refingerprint.update_groups()
     keys = [str(get_subject_key("api_key", str(number))) for number in range(26)]
 
-    for url in ("/subjects/?type=api_key&size=25", "/groups/?by=subject&size=25"):
-        link = select_one(page.get(url), "a[rel=next]")["href"]
-        assert not any(key in link or key.replace("-", "") in link for key in keys)
-        assert len(select(page.get(url.partition("?")[0] + link[link.index("?") :]), "tbody tr")) == 1
+    link = select_one(page.get("/subjects/?type=api_key&size=25"), "a[rel=next]")["href"]
+
+    assert not any(key in link or key.replace("-", "") in link for key in keys)
+    assert len(select(page.get("/subjects/" + link[link.index("?") :]), "tbody tr")) == 1
 
 
 def test_unindexed_filter_reports_its_scan_limit(page, monkeypatch):

@@ -12,7 +12,7 @@ from queues.core.registry import Registry
 from queues.models import InboxMessage, OutboxMessage, SourcePause
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.factories import create_letter
-from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
+from tests.support.html import HTMX, get_form_data, get_text, select, select_one
 from tests.support.listing import get_row_ids
 from tests.support.urls import get_url
 
@@ -38,19 +38,6 @@ def test_letter_page_uses_the_reason_of_its_source(page):
 
     assert text.count("Time limit exceeded") == 3  # The header, the details and the timeline.
     assert "Lease expired" not in text
-
-
-@pytest.mark.parametrize("source", ["", "billing"])
-def test_each_row_by_reason_counts_the_letters_that_it_links_to(page, source):
-    for name in ("task_raised", "task_raised", "worker_lost"):
-        import_letter(name)
-    create_letter(source_table="billing", failure_reason=5)
-
-    rows = select(page.get("/groups/", {"by": "reason", "source": source}), "tbody tr")
-
-    counts = {get_text(row, ".group-title"): int(get_text(row, ".group-count b")) for row in rows}
-    assert counts == {"Task raised an exception": 2, "Worker lost": 1, "Max attempts exceeded": 3}
-    assert [len(get_row_ids(page.get(get_links(row)[0]))) for row in rows] == [*counts.values()]
 
 
 def add_letters(count):

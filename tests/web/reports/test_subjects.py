@@ -310,15 +310,14 @@ def test_search_matches_id_prefixes_and_whole_ids(page):
     assert matches(q="A-2") == {("order", "A-2")}
 
 
-@pytest.mark.parametrize(("path", "params"), [("/subjects/", {}), ("/groups/", {"by": "subject"})])
-def test_search_does_not_match_prefix_of_masked_id(page, path, params):
+def test_search_does_not_match_prefix_of_masked_id(page):
     create_letter(subjects=[("api_key", "hunter2"), ("order", "hunter3")])
     rollup.roll_up()
     search.update_index()
 
-    context = page.get(path, {"q": "hunter", **params}).context
+    context = page.get("/subjects/", {"q": "hunter"}).context
 
-    assert len((context.get("tallies") or context["page"]).rows) == 1
+    assert len(context["page"].rows) == 1
 
 
 def test_exact_match_comes_first_and_only_once(page):
