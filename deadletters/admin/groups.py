@@ -52,7 +52,7 @@ class FailureGroupAdmin(TriageAdmin):
     )  # fmt: skip
     triage_fields = (
         "owner", "state", "fixed_in_generation", "operator_disposition", "muted_until", "muted_until_generation",
-        "muted_until_count", "ticket", "runbook",
+        "ticket", "runbook",
     )  # fmt: skip
     readonly_fieldsets = {
         "Error": (

@@ -12,9 +12,7 @@ from django.db.models import (
     BooleanField,
     Count,
     Exists,
-    F,
     Func,
-    IntegerField,
     Max,
     OuterRef,
     Q,
@@ -28,6 +26,7 @@ from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.groups.queries import counts, sources
+from deadletters.groups.queries.mutes import IsSilenced
 from deadletters.letters.descriptions import described
 from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import (
@@ -232,19 +231,9 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
 
 def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
     """Return the groups that a rule may report. Failed notifications are excluded, because they would cause a loop."""
-    is_muted = Q(muted_until_generation__isnull=False) | Q(muted_until__gt=now)
-    is_muted |= Q(muted_until_count__isnull=False, muted_until_count__gt=F("letters"))
-    # The mute of a user with limited permissions does not silence the letters of other sources.
-    other_letters = GroupCount.objects.filter(fingerprint=OuterRef("fingerprint"), version=OuterRef("version"), n__gt=0)
-    muted_sources = OuterRef(OuterRef("muted_sources"))
-    position = Func(muted_sources, F("source_table"), function="array_position", output_field=IntegerField())
-    other_letters = other_letters.alias(position=position).filter(position__isnull=True)
-    if rule.source:
-        other_letters = other_letters.filter(source_table=rule.source)
-    has_other_letters = Exists(GroupFingerprint.objects.filter(Exists(other_letters), group=OuterRef("pk")))
     return (
         FailureGroup.objects.filter(message_type__startswith=rule.message_type)
-        .filter(~is_muted | (Q(muted_sources__isnull=False) & has_other_letters))
+        .filter(~IsSilenced(now, rule.source))
         .exclude(message_type=ALERT_MESSAGE_TYPE)
         .exclude(title="")
         .order_by("-last_seen_at")

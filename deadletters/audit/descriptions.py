@@ -141,7 +141,7 @@ _FIELD_LABELS = {
     "muted_until_generation": gettext_lazy("muted until build"),
     "suffix": gettext_lazy("end of the token"),
     "grace_hours": gettext_lazy("hours until older tokens expire"),
-    "muted_until_count": gettext_lazy("muted until letter count"),
+    "muted_until_count": gettext_lazy("muted until letter count"),  # In entries of version 0.1.0.
 }
 _FIELD_CHOICES: dict[str, type[Choices]] = {
     "operator_disposition": Disposition,

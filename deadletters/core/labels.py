@@ -107,7 +107,6 @@ _OTHER_CODES = {
     gettext_noop("payload"),
     gettext_noop("muted until"),
     gettext_noop("muted until generation"),
-    gettext_noop("muted until count"),
     gettext_noop("source"),
     gettext_noop("state"),
     gettext_noop("until"),

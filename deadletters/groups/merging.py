@@ -23,6 +23,7 @@ from deadletters.core.exceptions import StaleChange
 from deadletters.core.rights import get_allowed_sources
 from deadletters.groups import regrouping, rollup
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS
+from deadletters.groups.queries.mutes import has_mute
 from deadletters.groups.services import authorize_groups
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState
@@ -31,7 +32,7 @@ from queues.store.controls import database_now
 
 AUDITED_FIELDS = (
     "state", "operator_disposition", "owner", "ticket", "runbook",
-    "muted_until", "muted_until_generation", "muted_until_count",
+    "muted_until", "muted_until_generation",
 )  # fmt: skip
 
 
@@ -81,7 +82,6 @@ def merge_groups(
 
     target = groups.pop(target_id)
     original = copy(target)
-    muted_for = max(map(regrouping.count_until_unmuted, [target, *groups.values()]))
     if target.held_at:
         target.held_at = database_now()  # Earlier releases of the merged letters must not override the hold.
     for merged in groups.values():
@@ -103,7 +103,7 @@ def merge_groups(
         merged.delete()
     if target.state == GroupState.FIXED:
         _authorize_build_retry(user, target)
-    regrouping.save_regrouped(target, muted_for=muted_for)
+    regrouping.save_regrouped(target)
     regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group__in=groups), target)
     apply.enqueue_group_update(target_id)
 
@@ -172,9 +172,9 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     if group.state == GroupState.FIXED:
         _authorize_build_retry(user, group)
     group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
-    group.muted_until_count, group.muted_at = None, combined.muted_at
+    group.muted_at = combined.muted_at
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
-    regrouping.save_regrouped(group, muted_for=regrouping.count_until_unmuted(combined))
+    regrouping.save_regrouped(group)
     regrouping.save_regrouped(combined)
     rollup.replace_samples([group.pk])
     group.refresh_from_db()
@@ -205,7 +205,7 @@ def _authorize_decisions(user: Any, groups: Iterable[FailureGroup]) -> None:
     for group in groups:
         if group.is_held:
             log.authorize(user, permissions.TRIAGE, sources=group.held_sources)
-        if group.is_muted(timezone.now()):
+        if has_mute(group, timezone.now()):
             log.authorize(user, permissions.TRIAGE, sources=group.muted_sources)
 
 

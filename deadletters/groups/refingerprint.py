@@ -149,7 +149,7 @@ def _prepare_target(
 
     if target != source:
         regrouping.inherit_triage(source, target)
-        regrouping.save_regrouped(target, muted_for=regrouping.count_until_unmuted(source))
+        regrouping.save_regrouped(target)
         regrouping.copy_legal_holds(source, target)
         for note in source.notes.values("text", "author", "written_at"):
             if not target.notes.filter(**note).exists():

@@ -9,6 +9,7 @@ from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
 from deadletters.core.rights import combine_sources
+from deadletters.groups.queries.mutes import has_mute
 from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupCount, GroupState, LegalHold, RecoveryStatus
 from queues.store.controls import database_now
 
@@ -23,16 +24,13 @@ def lock_grouping() -> None:
 
 
 def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
-    """Give `target` the hold and the later mute time of `previous`, and other triage that it lacks. Does not save.
-
-    A mute until a letter count depends on the new count; see `save_regrouped`.
-    """
+    """Give `target` the hold and the later mute time of `previous`, and other triage that it lacks. Saves `target`."""
     target.owner = target.owner or previous.owner
     target.ticket = target.ticket or previous.ticket
     target.runbook = target.runbook or previous.runbook
     now = timezone.now()
-    if previous.is_muted(now):
-        already_muted = target.muted_sources if target.is_muted(now) else []
+    if has_mute(previous, now):
+        already_muted = target.muted_sources if has_mute(target, now) else []
         target.muted_sources = combine_sources(previous.muted_sources, already_muted)
         target.muted_at = max(filter(None, [target.muted_at, previous.muted_at]), default=None)
     if previous.held_at:
@@ -43,11 +41,7 @@ def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:
         # The hold starts now, so that earlier releases of the target's letters do not override it.
         target.operator_disposition, target.held_at = Disposition.HOLD_INDEFINITELY, database_now()
         target.state, target.state_at = GroupState.HELD, timezone.now()
-
-
-def count_until_unmuted(group: FailureGroup) -> int:
-    """Return how many more letters end the group's mute until a letter count, or 0 if it has no such mute."""
-    return max((group.muted_until_count or 0) - group.letters, 0)
+    target.save()
 
 
 def copy_legal_holds(previous: FailureGroup, target: FailureGroup) -> None:
@@ -65,13 +59,8 @@ def transfer_letter_holds(letters: QuerySet[DeadLetter], target: FailureGroup) -
     DeadLetter.objects.filter(pk__in=letter_ids).update(held_by_group=target.pk)
 
 
-def save_regrouped(group: FailureGroup, *, muted_for: int = 0) -> None:
-    """Save a locked group with a new row version and the rolled-up counts of its current fingerprints.
-
-    Args:
-        group: The group.
-        muted_for: Keep the group muted until it has at least this many more letters.
-    """
+def save_regrouped(group: FailureGroup) -> None:
+    """Save a locked group with a new row version and the rolled-up counts of its current fingerprints."""
     condition = Q(fingerprint__in=[])
     for fingerprint, version in group.fingerprints.values_list("fingerprint", "version"):
         condition |= Q(fingerprint=fingerprint, version=version)
@@ -79,7 +68,5 @@ def save_regrouped(group: FailureGroup, *, muted_for: int = 0) -> None:
         total=Sum("n", default=0), open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0)
     )
     group.letters, group.open_letters = counts["total"], counts["open"]
-    if muted_for > count_until_unmuted(group):
-        group.muted_until_count = group.letters + muted_for
     group.row_version += 1
     group.save()

@@ -18,7 +18,7 @@ from deadletters.letters.services.changes import ChangeSet
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
 from deadletters.policies import apply
 
-MUTE_FIELDS = {"muted_until", "muted_until_generation", "muted_until_count"}
+MUTE_FIELDS = {"muted_until", "muted_until_generation"}
 FIX_FIELDS = {"state", "fixed_in_generation"}
 INHERITED_FIELDS = {"operator_disposition", "held_sources", "muted_sources", *MUTE_FIELDS}
 """Changes to these fields are applied to the group's letters."""

@@ -109,13 +109,6 @@ class GroupTriageForm(TriageForm):
         coerce=int,
         error_messages={"invalid_choice": _("The decision for a group must be none or hold.")},
     )
-    muted_until_count = forms.IntegerField(
-        label=_("Mute until count"),
-        help_text=_("The mute ends when the group has this many letters."),
-        min_value=1,
-        max_value=1_000_000_000,
-        required=False,
-    )
     ticket = LineField(label=_("Ticket"), help_text=_("A URL or an ID."), max_length=500, validators=[validate_link])
     runbook = LineField(
         label=_("Runbook"), help_text=_("A URL or short instructions."), max_length=2_000, validators=[validate_link]

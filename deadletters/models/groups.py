@@ -5,8 +5,7 @@ Triggers append deltas instead of updating shared counter rows, so concurrent fa
 these models `version` is the version of the fingerprint algorithm and `n` is a number of letters.
 """
 
-from collections.abc import Iterable
-from datetime import datetime
+from datetime import UTC, datetime
 
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
@@ -18,6 +17,9 @@ from django.utils.translation import gettext_lazy
 from deadletters.models.letters import Disposition, RecoveryStatus
 from deadletters.models.search import PENDING
 from queues.models import Source
+
+UNTIL_UNMUTED = datetime(9000, 1, 1, tzinfo=UTC)
+"""A `muted_until` from this time on is shown as a mute without an end."""
 
 
 class GroupState(models.TextChoices):
@@ -69,7 +71,6 @@ class FailureGroup(models.Model):
     owner = models.TextField(null=True, blank=True)
     muted_until = models.DateTimeField(null=True, blank=True)
     muted_until_generation = models.TextField(null=True, blank=True)
-    muted_until_count = models.IntegerField(null=True, blank=True)
     muted_at = models.DateTimeField(null=True, editable=False)  # A manual run yields to a mute that is newer than it.
     ticket = models.TextField(null=True, blank=True)
     runbook = models.TextField(null=True, blank=True)
@@ -130,16 +131,6 @@ class FailureGroup(models.Model):
     def is_closed(self) -> bool:
         """True if the group is resolved, or marked as fixed in a build."""
         return self.state in (GroupState.FIXED, GroupState.RESOLVED)
-
-    def is_muted(self, now: datetime, sources: Iterable[str] = ()) -> bool:
-        """Return True if any of the group's mute conditions still applies, and covers each of `sources`."""
-        if self.muted_sources is not None and not set(sources) <= set(self.muted_sources):
-            return False
-        return bool(
-            (self.muted_until and self.muted_until > now)
-            or self.muted_until_generation
-            or (self.muted_until_count and self.muted_until_count > self.letters)
-        )
 
 
 class GroupFingerprint(models.Model):

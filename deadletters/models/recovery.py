@@ -164,7 +164,7 @@ class RecoveryRun(models.Model):
     patched_by = models.TextField(db_default="")
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)
-    replay_source = models.TextField(db_default="")  # The `Generation.source` of a retry's build.
+    generation_source = models.TextField(db_default="")  # The `Generation.source` of a retry's build.
     actor = models.TextField()
     actor_id = models.TextField(db_default="")
     reason = models.TextField(db_default="")
@@ -231,8 +231,8 @@ class RecoveryRun(models.Model):
             ),
             # A group is retried once per build of a source, even if several workers report that build.
             models.UniqueConstraint(
-                name="deadletters_recovery_runs_one_replay",
-                fields=["group_id", "generation", "replay_source"],
+                name="deadletters_recovery_runs_one_build_retry",
+                fields=["group_id", "generation", "generation_source"],
                 condition=Q(kind=RunKind.BUILD_RETRY),
             ),
         ]
@@ -391,8 +391,8 @@ class RecoveryItem(models.Model):
 class Generation(models.Model):
     """A deployed build of a service, with the message types and perspectives that it handles.
 
-    A new build retries open letters in case it fixes them. If there was nothing to retry, `replay_ended_at` is set
-    without `replay_started_at`.
+    A new build retries open letters in case it fixes them. If there was nothing to retry, `retries_ended_at` is set
+    without `retries_started_at`.
 
     `source` is "" for a build of this project's queue workers. Otherwise the workers or the failures of that source
     have named the build, `service` has the same value, and only groups that are marked as fixed in it are retried.
@@ -406,8 +406,8 @@ class Generation(models.Model):
     perspectives = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     first_seen_at = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
-    replay_started_at = models.DateTimeField(null=True)
-    replay_ended_at = models.DateTimeField(null=True)
+    retries_started_at = models.DateTimeField(null=True)
+    retries_ended_at = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "deadletters_generations"

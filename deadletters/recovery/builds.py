@@ -71,7 +71,7 @@ def check() -> int:
     named = Generation.objects.filter(pk__in=live).exclude(build=UNVERSIONED)
     started = sum(
         _retry_on_build(generation.pk)
-        for generation in named.filter(replay_ended_at=None).order_by("first_seen_at", "pk")
+        for generation in named.filter(retries_ended_at=None).order_by("first_seen_at", "pk")
         if builds_per_service[generation.service] == 1
     )
     # A group can be marked as fixed in a build that has already been retried.
@@ -155,7 +155,7 @@ def _unmute_groups() -> None:
 
 def _retry_on_build(generation_id: int) -> int:
     """Start a build's retries, unless another process is doing so. Return the number started."""
-    queryset = Generation.objects.filter(pk=generation_id, replay_ended_at=None)
+    queryset = Generation.objects.filter(pk=generation_id, retries_ended_at=None)
     started = 0
     cursor: UUID | None = None
     while True:
@@ -166,9 +166,9 @@ def _retry_on_build(generation_id: int) -> int:
             group_ids, cursor = build_retries.build_retry_groups(generation.build, cursor, GROUPS_PER_TRANSACTION)
             started += _start_build_retries(group_ids, generation.build)
             if group_ids:
-                queryset.filter(replay_started_at=None).update(replay_started_at=Now())
+                queryset.filter(retries_started_at=None).update(retries_started_at=Now())
             if cursor is None:
-                queryset.update(replay_ended_at=Now())
+                queryset.update(retries_ended_at=Now())
                 log.info("build_retries_started", service=generation.service, build=generation.build)
                 return started
 
@@ -176,7 +176,7 @@ def _retry_on_build(generation_id: int) -> int:
 def _start_build_retries(group_ids: Sequence[UUID], build: str, source: str = "") -> int:
     if not group_ids:
         return 0
-    existing = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=build, replay_source=source).count()
+    existing = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation=build, generation_source=source).count()
     now = database_now()
     started = 0
     for group_id in group_ids:

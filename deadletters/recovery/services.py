@@ -88,7 +88,7 @@ def start_automatic(
                 kind=kind,
                 group_id=group_id,
                 generation=generation,
-                replay_source=scope.source if isinstance(scope, BuildRetry) else "",
+                generation_source=scope.source if isinstance(scope, BuildRetry) else "",
                 starts_at=starts_at or Now(),
             )
     except IntegrityError:

@@ -45,7 +45,6 @@ GROUP = Shape(
     state=Choice(GroupState, "group.state"),
     disposition=Choice(DISPOSITIONS, "group.operator_disposition"),
     owner=Text("group.owner", null=True),
-    muted_until_count=Integer("group.muted_until_count", null=True),
     muted_until=Time("group.muted_until", null=True),
     first_seen_at=Time(),
     last_seen_at=Time(),

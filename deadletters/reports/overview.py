@@ -18,7 +18,7 @@ from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.db import fetch_all
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, group_rows, listing, lookup, sources, trends
-from deadletters.groups.queries.counts import count_by_group
+from deadletters.groups.queries.mutes import IsSilenced
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import (
     DeadLetter,
@@ -175,13 +175,8 @@ def get_top_groups(
     else:
         ranking = listing.rank_by_count("open", RANKED_GROUPS, now=now)
     ranked_ids = [entry.id for entry in ranking if entry.count > 0]
-    mute_fields = ("muted_until", "muted_until_generation", "muted_until_count", "muted_sources", "letters")
-    ranked = FailureGroup.objects.only(*mute_fields).in_bulk(ranked_ids)
-    # A mute that is limited to some sources does not hide the letters of the others.
-    limited = [pk for pk, group in ranked.items() if group.muted_sources is not None]
-    letter_counts = count_by_group(limited) if limited else {}
-    shown = {pk: [source] if source else list(letters.by_source) for pk, letters in letter_counts.items()}
-    top_ids = [pk for pk in ranked_ids if pk in ranked and not ranked[pk].is_muted(now, shown.get(pk, ()))][:TOP_GROUPS]
+    unmuted = set(FailureGroup.objects.filter(~IsSilenced(now, source), pk__in=ranked_ids).values_list("pk", flat=True))
+    top_ids = [pk for pk in ranked_ids if pk in unmuted][:TOP_GROUPS]
     return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since, source=source)
 
 

@@ -40,7 +40,7 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
                       AND (p_source <> '' OR deadletters_follows_project(l.source_table) AND NOT EXISTS (
                            SELECT FROM deadletters_recovery_runs r
                             WHERE r.group_id = p_group AND r.generation = p_build AND r.kind = 'replay'
-                              AND r.replay_source = l.source_table))
+                              AND r.generation_source = l.source_table))
                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                   WHEN l.source_table = 'wh_outbox' THEN
                       NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
@@ -55,7 +55,7 @@ CREATE FUNCTION deadletters_build_retry_groups(p_build text, p_after uuid, p_lim
 RETURNS TABLE (group_id uuid, is_due boolean) LANGUAGE sql STABLE SET jit = off AS $$
     SELECT g.group_id,
            NOT EXISTS (SELECT FROM deadletters_recovery_runs r
-                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay' AND r.replay_source = '')
+                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay' AND r.generation_source = '')
            AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, '', p_now))
       FROM (SELECT group_id FROM deadletters_failure_groups WHERE group_id > p_after ORDER BY group_id LIMIT p_limit) g
      ORDER BY g.group_id
@@ -71,8 +71,8 @@ CREATE FUNCTION deadletters_build_retry_fixed_groups(
      WHERE g.state = 'fixed' AND g.fixed_in_generation = p_build
        AND NOT EXISTS (SELECT FROM deadletters_recovery_runs r
                         WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay'
-                          AND (r.replay_source = p_source
-                               OR r.replay_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
+                          AND (r.generation_source = p_source
+                               OR r.generation_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
                                   AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))
        AND EXISTS (SELECT FROM deadletters_build_retry_letters(g.group_id, p_build, p_source, p_now))
      ORDER BY g.group_id
@@ -86,15 +86,15 @@ $$;
 CREATE FUNCTION deadletters_register_generations(p_builds jsonb, p_now timestamptz DEFAULT clock_timestamp())
 RETURNS TABLE (id bigint) LANGUAGE sql AS $$
     INSERT INTO deadletters_generations AS k (service, build, types, perspectives, first_seen_at, last_seen_at,
-                                  replay_ended_at)
-    SELECT b.service, b.build, b.types, b.perspectives, p_now, p_now, s.replay_ended_at
+                                  retries_ended_at)
+    SELECT b.service, b.build, b.types, b.perspectives, p_now, p_now, s.retries_ended_at
       FROM jsonb_to_recordset(p_builds) AS b(service text, build text, types text[], perspectives text[])
      CROSS JOIN LATERAL (
            SELECT CASE WHEN EXISTS (SELECT FROM deadletters_generations o WHERE o.service = b.service AND o.source = '') THEN NULL
                        WHEN EXISTS (SELECT FROM wh_dead_letters l
                                      WHERE l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
                                        AND l.generation <> b.build) THEN NULL
-                       ELSE p_now END AS replay_ended_at) s
+                       ELSE p_now END AS retries_ended_at) s
      ORDER BY b.service, b.build
     ON CONFLICT (service, build, source) DO UPDATE
        SET last_seen_at = greatest(k.last_seen_at, excluded.last_seen_at),

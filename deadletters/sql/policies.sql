@@ -24,13 +24,20 @@ BEGIN
          WHERE l.dead_letter_id = p_letter);
 END $$;
 
+-- Returns whether a group's mute applies at p_now to each of p_sources. The first three arguments are the group's
+-- muted_until, muted_until_generation and muted_sources. The build check clears the second when that build is deployed.
+CREATE FUNCTION deadletters_is_muted(
+    p_until timestamptz, p_until_build text, p_muted_sources text[], p_sources text[], p_now timestamptz
+) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT (p_until > p_now OR p_until_build <> '') IS TRUE AND (p_muted_sources IS NULL OR p_sources <@ p_muted_sources)
+$$;
+
 -- Returns the operators' decisions that restrict the automatic recovery of a letter, whether they were made on the
 -- letter or on its group. A group's hold counts at once, before it has been copied to the letter. No row if the letter
 -- does not exist. Takes no locks.
 --
 -- restriction: NULL if automatic recovery is allowed. Otherwise the first that applies of 'given_up', 'held',
---     'group_held', 'has_warnings', 'awaits_build', 'awaits_letter_count' and 'muted'. "Retry now" overrides all but
---     warnings.
+--     'group_held', 'has_warnings', 'awaits_build' and 'muted'. "Retry now" overrides all but warnings.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
 -- muted_until: the end of the letter's mute or its group's, whichever is later.
@@ -49,23 +56,22 @@ LANGUAGE sql STABLE AS $$
                 SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
                  WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
                THEN 'awaits_build'
-           WHEN g.muted_until_count > g.letters THEN 'awaits_letter_count'
            WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'
            END,
            own.disposition, holder.group_id, greatest(l.muted_until, g.muted_until)
       FROM wh_dead_letters l
       LEFT JOIN LATERAL (
-           SELECT g.group_id, g.letters,
+           SELECT g.group_id,
                   CASE WHEN covers.hold THEN g.held_at END AS held_at,
                   CASE WHEN covers.mute THEN g.muted_until END AS muted_until,
                   CASE WHEN covers.mute THEN g.muted_until_generation END AS muted_until_generation,
-                  CASE WHEN covers.mute THEN g.muted_until_count END AS muted_until_count,
                   CASE WHEN covers.fix AND g.state = 'fixed' THEN g.fixed_in_generation END AS fixed_in
              FROM deadletters_failure_groups g
             -- The decision of a user with limited permissions covers only the letters of their sources.
             CROSS JOIN LATERAL (
                   SELECT (l.source_table = ANY (g.held_sources)) IS NOT FALSE AS hold,
-                         (l.source_table = ANY (g.muted_sources)) IS NOT FALSE AS mute,
+                         deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
+                                              ARRAY[l.source_table], p_now) AS mute,
                          (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS fix) covers
             WHERE g.group_id = (SELECT f.group_id FROM deadletters_group_fingerprints f
                                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)
@@ -290,8 +296,8 @@ BEGIN
             WHEN decision = 'requested' THEN coalesce(l.next_recovery_at, p_now)
             WHEN decision IN ('due', 'scheduled') THEN next_recovery_at
             WHEN decision = 'muted' THEN greatest(next_recovery_at, l.muted_until)
-            -- Nothing announces the end of these waits, so the scheduler checks again.
-            WHEN decision IN ('awaits_build', 'awaits_letter_count')
+            -- Nothing announces the end of this wait, so the scheduler checks again.
+            WHEN decision = 'awaits_build'
                 THEN greatest(next_recovery_at, l.muted_until, p_now + interval '1 hour')
             WHEN decision = 'in_run' THEN p_now + interval '1 minute'
             WHEN decision = 'awaits_group' THEN coalesce(next_recovery_at, p_now)

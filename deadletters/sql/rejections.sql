@@ -32,8 +32,8 @@ CREATE FUNCTION deadletters_get_manual_rejection(
           FROM deadletters_failure_groups g
          CROSS JOIN LATERAL (
                SELECT g.muted_at > p_confirmed_at
-                      AND num_nonnulls(g.muted_until, g.muted_until_generation, g.muted_until_count) > 0
-                      AND (g.muted_sources IS NULL OR p_source = ANY (g.muted_sources)) AS is_new) mute
+                      AND deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
+                                               ARRAY[p_source], p_now) AS is_new) mute
          -- OFFSET 0 keeps the condition here, where it saves the call for most groups.
          CROSS JOIN LATERAL (
                SELECT * FROM deadletters_get_restriction(p_letter, p_now)

@@ -16,7 +16,7 @@ from django.utils.safestring import SafeString
 from django.utils.text import Truncator
 from django.utils.timezone import get_current_timezone
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import gettext_lazy
 
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
@@ -36,6 +36,7 @@ from deadletters.filters.base import ListFilter
 from deadletters.letters.actions import BULK_ACTIONS, Action
 from deadletters.letters.descriptions import described, group_title
 from deadletters.models import DeadLetter, FailureGroup, GroupState, RecoveryStatus
+from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.operations.queries.usage import list_shown_queues
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_subject, mask_text
@@ -211,12 +212,12 @@ def mute_label(row: DeadLetter | FailureGroup, now: datetime) -> str:
     """Describe when a letter or group stops being muted. Returns "" if it is not muted."""
     until = row.muted_until
     conditions = []
+    if until is not None and until >= UNTIL_UNMUTED:
+        return _("until someone unmutes it")
     if until is not None and until > now:
         conditions.append(_("until %(time)s") % {"time": dates.format_with_utc(until, get_current_timezone())})
     if row.muted_until_generation:
         conditions.append(_("until build %(build)s") % {"build": row.muted_until_generation})
-    if isinstance(row, FailureGroup) and (count := row.muted_until_count):
-        conditions.append(ngettext("until %(n)s letter", "until %(n)s letters", count) % {"n": f"{count:,}"})
     return ", ".join(conditions)
 
 

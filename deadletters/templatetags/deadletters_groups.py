@@ -7,7 +7,6 @@ from django import template
 
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries.group_rows import GroupRow
-from deadletters.models import FailureGroup
 from deadletters.reports.common_attributes import CommonAttribute
 
 register = template.Library()
@@ -36,9 +35,6 @@ def percent(share: float) -> int:
 def finding_query(filters: LetterFilter, finding: CommonAttribute) -> str:
     """Return the query string for the letters that match both the filter and a finding."""
     return filters.query(**finding.terms)
-
-
-register.filter("is_muted", FailureGroup.is_muted)
 
 
 @register.filter

@@ -11,6 +11,7 @@ from django.db.models import Q
 from deadletters.core import visits
 from deadletters.core.db import fetch_all
 from deadletters.groups.queries import counts, sources
+from deadletters.groups.queries.mutes import IsSilenced
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from queues.masking.text import mask_text
 
@@ -132,6 +133,7 @@ def build_rows(
         seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
         unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
     active_run_ids = dict(runs.order_by("group_id", "-created_at").distinct("group_id").values_list("group_id", "pk"))
+    muted_ids = set(FailureGroup.objects.filter(IsSilenced(now, source), pk__in=group_ids).values_list("pk", flat=True))
 
     rows = []
     for group in groups:
@@ -150,7 +152,7 @@ def build_rows(
                 first_seen_at=first_seen_at,
                 last_seen_at=last_seen_at,
                 hours=[by_hour[hour] for hour in hours],
-                is_muted=group.is_muted(now, [source] if source else all_sources.by_source),
+                is_muted=group.pk in muted_ids,
                 is_unread=group.pk in unread,
                 failed_again=min(failed_again.get(group.pk, 0), FAILED_AGAIN_CAP),
                 active_run_id=active_run_ids.get(group.pk),

@@ -6,12 +6,13 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import F, Q, QuerySet
+from django.db.models import Q, QuerySet
 
 from deadletters.core.db import fetch_all
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter
 from deadletters.groups.queries import lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
+from deadletters.groups.queries.mutes import HasMute
 from deadletters.groups.queries.sources import SOURCE_GROUPS
 from deadletters.letters import search
 from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
@@ -209,9 +210,7 @@ def get_suggestions() -> Mapping[str, Sequence[str]]:
 def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup]:
     groups = FailureGroup.objects.all()
     if filters.state == "muted":
-        groups = groups.filter(
-            Q(muted_until__gt=now) | Q(muted_until_generation__isnull=False) | Q(muted_until_count__gt=F("letters"))
-        )
+        groups = groups.filter(HasMute(now))
     elif filters.state:
         groups = groups.filter(state=filters.state)
     if filters.owner:

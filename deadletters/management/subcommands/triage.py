@@ -24,7 +24,6 @@ FIELDS = {**GroupTriageForm.base_fields, **LetterTriageForm.base_fields}
 FLAGS = {column: f"--{column.replace('_', '-')}" for column in FIELDS} | {
     "muted_until": "--mute-until",
     "muted_until_generation": "--mute-until-build",
-    "muted_until_count": "--mute-until-count",
     "fixed_in_generation": "--fixed-in-build",
     "operator_disposition": "--decision",
 }

@@ -51,9 +51,9 @@ def summarize_recent_builds(limit: int = 10, source: str | None = None) -> Seque
     generations = get_builds(source).order_by("-first_seen_at", "-id")[:limit]
     builds = {generation.build for generation in generations}
     runs = RecoveryRun.objects.filter(kind=RunKind.BUILD_RETRY, generation__in=builds).order_by()
-    run_counts = Counter(runs.values_list("replay_source", "generation"))
+    run_counts = Counter(runs.values_list("generation_source", "generation"))
     items = RecoveryItem.objects.filter(run__in=runs).order_by()
-    rows = items.values_list("run__replay_source", "run__generation", "state").annotate(count=Count("*"))
+    rows = items.values_list("run__generation_source", "run__generation", "state").annotate(count=Count("*"))
     item_counts = {(source, build, state): count for source, build, state, count in rows}
     return [
         BuildRetrySummary(

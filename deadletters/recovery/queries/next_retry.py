@@ -15,6 +15,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
+from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.policies.decisions import Decision, decide
 from deadletters.recovery import missing_handlers, scheduler
 
@@ -27,7 +28,7 @@ class RetryState(TextChoices):
     IN_RUN = "in_run", _("Waiting for its turn in a recovery run.")
     SUSPENDED = "suspended", _("Automatic retries are suspended because recovered letters keep failing.")
     AWAITS_BUILD = "awaits_build", _("No automatic retry until the awaited build is deployed.")
-    AWAITS_LETTER_COUNT = "awaits_letter_count", _("No automatic retry while the letter's group is muted.")
+    MUTED = "muted", _("No automatic retry until the letter or its group is unmuted.")
     AWAITS_HANDLER = "awaits_handler", _("Retried automatically when a worker handles this message type.")
     HELD = "held", _("No automatic retry while the letter is held.")
     GROUP_HELD = "group_held", _("No automatic retry while the letter's group is held.")
@@ -42,7 +43,6 @@ class RetryState(TextChoices):
 _STATE_BY_DECISION = {
     Decision.REQUESTED: RetryState.DUE,
     Decision.AWAITS_BUILD: RetryState.AWAITS_BUILD,
-    Decision.AWAITS_LETTER_COUNT: RetryState.AWAITS_LETTER_COUNT,
     Decision.IN_RUN: RetryState.IN_RUN,
     Decision.HELD: RetryState.HELD,
     Decision.GROUP_HELD: RetryState.GROUP_HELD,
@@ -97,6 +97,8 @@ def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
         state = RetryState.EXHAUSTED if row.max_recoveries else RetryState.MANUAL
     elif row.decision in _STATE_BY_DECISION:
         state = _STATE_BY_DECISION[row.decision]
+    elif row.decision is Decision.MUTED and row.next_recovery_at and row.next_recovery_at >= UNTIL_UNMUTED:
+        state = RetryState.MUTED
     elif letter.next_recovery_at is None or row.next_recovery_at is None:
         state = RetryState.UNSCHEDULED
     elif (until := scheduler.get_status(now, letter.source_table).until) and until > row.next_recovery_at:

@@ -178,7 +178,7 @@ def create_history() -> int:
         Generation.objects.update_or_create(
             service=conf().service,
             build=build,
-            defaults={"first_seen_at": now - age, "last_seen_at": now - age, "replay_ended_at": now - age},
+            defaults={"first_seen_at": now - age, "last_seen_at": now - age, "retries_ended_at": now - age},
         )
 
     RecoveryPolicy.objects.get_or_create(

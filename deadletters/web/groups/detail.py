@@ -21,6 +21,7 @@ from deadletters.core.rights import explain_selection_refusal, get_allowed_sourc
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups import links
 from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
+from deadletters.groups.queries.mutes import has_mute
 from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
 from deadletters.letters.descriptions import described
@@ -138,12 +139,13 @@ def _get_header_context(
     now = timezone.now()
     source_filter = get_source_filter(request)
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
+    is_muted = has_mute(group, now)
     forms: dict[str, GroupActionForm] = {}
     allowed = get_allowed_sources(request.user, permissions.TRIAGE)
     if allowed.covers(row.all_sources.sources):
         names = ["assign", "links", "unmerge"]
         for is_active, covered, start, end in (
-            (group.is_muted(now), group.muted_sources, "mute", "unmute"),
+            (is_muted, group.muted_sources, "mute", "unmute"),
             (group.is_held, group.held_sources, "hold", "release"),
             (group.is_closed, group.fixed_sources if group.state == GroupState.FIXED else None, "resolve", "reopen"),
         ):
@@ -162,12 +164,13 @@ def _get_header_context(
         forms = {form.name: form for form in endings if ends_own_decision(request.user, group, form.get_changes())}
     decisions = (
         (_("Held only for"), group.is_held and group.held_sources),
-        (_("Muted only for"), group.is_muted(now) and group.muted_sources),
+        (_("Muted only for"), is_muted and group.muted_sources),
         (_("Fixed only for"), group.state == GroupState.FIXED and group.fixed_sources),
     )
     return {
         "group": described(group),
         "row": row,
+        "is_muted": is_muted,
         "forms": forms,
         "filters": LetterFilter(group=str(group.pk), source=source_filter.source),
         "source": source_filter.source,

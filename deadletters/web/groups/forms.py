@@ -22,7 +22,7 @@ from deadletters.models import Disposition, FailureGroup, GroupState
 from deadletters.web.common.forms import ActionForm, FieldChange, SeenField, VersionedActionForm
 from queues.masking.text import mask_text
 
-UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None, "muted_until_count": None}
+UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None}
 MUTE_DURATIONS = {"1h": timedelta(hours=1), "24h": timedelta(hours=24), "7d": timedelta(days=7)}
 
 _FIELD_LABELS = {
@@ -31,7 +31,6 @@ _FIELD_LABELS = {
     "owner": _("Owner"),
     "muted_until": _("Muted until"),
     "muted_until_generation": _("Muted until build"),
-    "muted_until_count": _("Muted until letter count"),
     "fixed_in_generation": _("Fixed in build"),
     "ticket": _("Ticket"),
     "runbook": _("Runbook"),
@@ -118,22 +117,15 @@ class MuteForm(GroupActionForm):
             "7d": _("For 7 days"),
             "muted_until": _("Until a date"),
             "muted_until_generation": _("Until a build is deployed"),
-            "muted_until_count": _("Until it has more letters"),
         },
     )
     muted_until = GroupTriageForm.copy_field("muted_until", label=_("Date"))
     muted_until_generation = GroupTriageForm.copy_field("muted_until_generation", label=_("Build"), help_text="")
-    muted_until_count = GroupTriageForm.copy_field("muted_until_count", label=_("Total letters"), help_text="")
 
     def clean(self) -> None:
         condition = self.cleaned_data.get("condition")
-        if condition in self.fields and condition not in self.errors:
-            value = self.cleaned_data[condition]
-            if not value:
-                self.add_error(condition, self.fields[condition].error_messages["required"])
-            elif condition == "muted_until_count" and value <= self.group.letters:
-                message = _("Enter a number above %(count)s, the current total.") % {"count": self.group.letters}
-                self.add_error(condition, message)
+        if condition in self.fields and condition not in self.errors and not self.cleaned_data[condition]:
+            self.add_error(condition, self.fields[condition].error_messages["required"])
 
     def get_changes(self) -> Mapping[str, object]:
         condition = self.cleaned_data["condition"]

@@ -212,8 +212,8 @@ def test_old_letter_notifies_unless_it_is_muted(webhooks):
 
 @pytest.mark.parametrize(
     "mute",
-    [{"muted_until": timezone.now() + timedelta(days=1)}, {"muted_until_generation": "b2"}, {"muted_until_count": 50}],
-    ids=["time", "build", "count"],
+    [{"muted_until": timezone.now() + timedelta(days=1)}, {"muted_until_generation": "b2"}],
+    ids=["time", "build"],
 )
 def test_muted_group_does_not_notify(webhooks, fail, operator, mute):
     create_rule(AlertKind.SPIKE, threshold=1)

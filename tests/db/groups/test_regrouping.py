@@ -307,7 +307,6 @@ EVERY_MUTE = pytest.mark.parametrize(
     [
         ({"muted_until": timezone.now() + timedelta(days=7)}, "muted"),
         ({"muted_until_generation": "v9"}, "awaits_build"),
-        ({"muted_until_count": 2}, "awaits_letter_count"),
     ],
 )
 

@@ -29,7 +29,6 @@ GROUP_CHANGES = {
     "fixed_in_generation": "build-9",
     "muted_until": FUTURE,
     "muted_until_generation": "build-9",
-    "muted_until_count": 100,
     "ticket": "OPS-1",
     "runbook": "https://wiki.example/42",
 }
@@ -120,8 +119,6 @@ def test_stale_change_is_rejected(operator, group):
         {"owner": "a\x00b"},
         {"ticket": "\udc80"},
         {"muted_until": "tomorrow"},
-        {"muted_until_count": 0},
-        {"muted_until_count": True},
         {"title": "mine"},
         {"row_version": 7},
     ],

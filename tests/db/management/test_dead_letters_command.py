@@ -142,10 +142,10 @@ def test_triage_sets_and_clears_fields():
     assert parse_json_lines(result)[0]["after"] == {"owner": "ann", "muted_until": "2030-01-31T12:00:00+00:00"}
     assert run("triage", letter.pk, "--owner=").out.strip() == "owner: ann → -"
     assert parse_json_lines(run("triage", letter.pk, "--owner=", "--json")) == [{"before": {}, "after": {}}]
-    args = ["--state=fixed", "--fixed-in-build=b9", "--ticket=OPS-1", "--mute-until-count=5", "--decision=hold"]
+    args = ["--state=fixed", "--fixed-in-build=b9", "--ticket=OPS-1", "--decision=hold"]
     assert run("triage", "--group", group.pk, *args).code == 0
     group.refresh_from_db()
-    assert (group.fixed_in_generation, group.ticket, group.muted_until_count) == ("b9", "OPS-1", 5)
+    assert (group.fixed_in_generation, group.ticket) == ("b9", "OPS-1")
     assert group.operator_disposition == Disposition.HOLD_INDEFINITELY
     assert OperatorAction.objects.first().reason == "night"
 
@@ -160,7 +160,6 @@ def test_triage_sets_and_clears_fields():
         (["--group=ID", "--decision=retry"], "--decision"),
         (["--group=ID", "--decision=give_up"], "none or hold"),
         (["--group=ID", "--decision=retry_now"], "none or hold"),
-        (["--group=ID", "--mute-until-count=many"], "--mute-until-count"),
     ],
 )
 def test_invalid_triage_is_a_usage_error(args, error_hint):
@@ -170,6 +169,17 @@ def test_invalid_triage_is_a_usage_error(args, error_hint):
 
     result = run("triage", *(ids.get(arg, arg) for arg in args))
     assert (result.code, error_hint in result.err) == (2, True)
+    assert not OperatorAction.objects.exists()
+
+
+def test_mute_until_a_letter_count_is_refused():
+    create_letter()
+    rollup.roll_up()
+
+    result = run("triage", f"--group={FailureGroup.objects.get().pk}", "--owner=olga", "--mute-until-count=5")
+
+    assert result.code != 0
+    assert "--mute-until-count" in result.err
     assert not OperatorAction.objects.exists()
 
 

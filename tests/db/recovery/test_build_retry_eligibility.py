@@ -134,8 +134,6 @@ GROUPS = {
     "muted": ({"muted_until": LATER}, False, False),
     "muted until another build": ({"muted_until_generation": "build-3"}, False, False),
     "muted until this build": ({"muted_until_generation": NEW}, True, False),
-    "muted until a higher count": ({"muted_until_count": 3}, False, False),
-    "muted until the current count": ({"muted_until_count": 2}, True, False),
 }
 
 

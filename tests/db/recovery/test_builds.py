@@ -105,7 +105,7 @@ def test_new_build_starts_one_run_per_eligible_group():
     assert (run.scope, run.actor) == ({"replay": {"group": str(groups[0].pk), "build": "b-2"}}, "build b-2")
     assert run.plan["canary"] > 0
     generation = Generation.objects.get(build="b-2")
-    assert generation.replay_started_at <= generation.replay_ended_at
+    assert generation.retries_started_at <= generation.retries_ended_at
 
 
 def test_restart_retries_nothing():
@@ -128,7 +128,7 @@ def test_first_build_is_only_registered():
 
     assert builds.check() == 0
     generation = Generation.objects.get()
-    assert (generation.replay_started_at, generation.replay_ended_at is None) == (None, False)
+    assert (generation.retries_started_at, generation.retries_ended_at is None) == (None, False)
 
 
 def test_first_build_retries_letters_of_an_unregistered_build():

@@ -52,7 +52,7 @@ def test_letter_is_recovered_once(source):
         (DeadLetter, {"recovery_attempts": missing_handlers.MAX_RECOVERIES}),
         (FailureGroup, {"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": timezone.now()}),
         (FailureGroup, {"muted_until_generation": "future-build"}),
-        (FailureGroup, {"muted_until_count": 2}),
+        (FailureGroup, {"muted_until": TOMORROW}),
         (ServiceInstance, {"last_heartbeat_at": timezone.now() - timedelta(days=1)}),
         (ServiceInstance, {"metadata": {"types": 7, "perspectives": ["malformed"]}}),
     ],

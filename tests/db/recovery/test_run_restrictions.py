@@ -13,6 +13,7 @@ from deadletters.groups import merging, rollup
 from deadletters.groups.services import change_group
 from deadletters.letters.services.bulk import bulk_triage
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RunKind, RunState
+from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.payloads.patches import Patch
 from deadletters.policies import apply
 from deadletters.recovery import dispatcher, services, store
@@ -81,8 +82,8 @@ def test_decision_on_the_group_stops_a_run_that_has_started(group, lead, kind, c
     assert DeadLetter.objects.filter(edited_version__isnull=False).count() == (kind == "patched")
 
 
-@pytest.mark.parametrize("changes", [{"muted_until_generation": "b9"}, {"muted_until_count": 100}])
-def test_mute_until_a_build_or_a_count_stops_a_manual_run_that_starts_later(group, lead, changes):
+@pytest.mark.parametrize("changes", [{"muted_until_generation": "b9"}, {"muted_until": UNTIL_UNMUTED}])
+def test_mute_until_a_build_or_a_time_stops_a_manual_run_that_starts_later(group, lead, changes):
     run_id = start("manual", lead, starts_at=timezone.now() + timedelta(hours=1))
     change_group(group_id=group.pk, user=lead, changes=changes)
     store.update_run(run_id, starts_at=timezone.now())

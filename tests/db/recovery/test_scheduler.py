@@ -21,6 +21,7 @@ from deadletters.models import (
     RecoveryStatus,
     RunState,
 )
+from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.next_retry import get_next_retry
@@ -173,23 +174,7 @@ def test_letter_waits_for_its_build(target):
     assert scheduled_letter_ids() == [id_set(letter)]
 
 
-def test_letter_waits_until_its_muted_group_reaches_the_letter_count():
-    letter = create_due_letter()
-    rollup.roll_up()
-    FailureGroup.objects.update(muted_until_count=2)
-
-    scan()
-    assert scheduled_letter_ids() == []
-
-    create_due_letter(next_recovery_at=None)
-    rollup.roll_up()
-    assert timedelta() < refreshed(letter).next_recovery_at - timezone.now() <= timedelta(hours=1)
-    DeadLetter.objects.filter(pk=letter.pk).update(next_recovery_at=timezone.now())
-    scan()
-    assert scheduled_letter_ids() == [id_set(letter)]
-
-
-@pytest.mark.parametrize(("field", "value"), [("muted_until_count", 5), ("muted_until_generation", "build-9")])
+@pytest.mark.parametrize(("field", "value"), [("muted_until", UNTIL_UNMUTED), ("muted_until_generation", "build-9")])
 def test_unmuting_a_group_resumes_recovery_at_once(operator, field, value):
     letter = create_due_letter()
     rollup.roll_up()
@@ -203,12 +188,12 @@ def test_unmuting_a_group_resumes_recovery_at_once(operator, field, value):
     assert scheduled_letter_ids() == [id_set(letter)]
 
 
-def test_no_retry_is_predicted_while_the_group_is_muted_until_a_letter_count():
+def test_no_retry_is_predicted_while_the_group_is_muted_without_an_end():
     letter = create_due_letter()
     rollup.roll_up()
-    FailureGroup.objects.update(muted_until_count=2)
+    FailureGroup.objects.update(muted_until=UNTIL_UNMUTED)
 
-    assert get_next_retry(letter, now=timezone.now()).state == "awaits_letter_count"
+    assert get_next_retry(letter, now=timezone.now()).state == "muted"
 
 
 def test_letter_inherits_a_group_hold():

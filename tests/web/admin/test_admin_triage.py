@@ -26,7 +26,6 @@ GROUP_EDITS = [
     ("fixed_in_generation", {"fixed_in_generation": "build-9"}, "build-9"),
     ("muted_until", TIME, LATER),
     ("muted_until_generation", {"muted_until_generation": "build-9"}, "build-9"),
-    ("muted_until_count", {"muted_until_count": "100"}, 100),
     ("ticket", {"ticket": "OPS-7"}, "OPS-7"),
     ("runbook", {"runbook": "https://wiki/run"}, "https://wiki/run"),
 ]

@@ -18,6 +18,7 @@ from deadletters.core.rights import SourceDenied, get_allowed_sources
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.groups import merging, rollup
+from deadletters.groups.queries.mutes import IsSilenced
 from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.models import (
@@ -356,7 +357,7 @@ def test_group_that_spans_other_sources_accepts_only_notes(member):
     create_in_group(OUTBOX)
 
     services.add_note(group_id=mixed.pk, text="ours too", user=member)
-    for changes in (HOLD, FIXED, {"owner": "ines"}, {"state": "resolved"}, {"muted_until_count": 9}):
+    for changes in (HOLD, FIXED, {"owner": "ines"}, {"state": "resolved"}, {"muted_until_generation": "b9"}):
         with pytest.raises(SourceDenied):
             change_group(group_id=mixed.pk, user=member, changes=changes)
     for target, source in ((own, mixed), (mixed, own)):
@@ -492,8 +493,9 @@ def test_new_mute_does_not_spread_the_conditions_of_a_narrower_one(member, admin
     change_group(group_id=group.pk, user=admin_user, changes={"muted_until": until})
 
     group.refresh_from_db()
-    assert group.is_muted(timezone.now(), [INBOX, OUTBOX])
-    assert not group.is_muted(until, [OUTBOX])
+    for source in (INBOX, OUTBOX):
+        assert group in FailureGroup.objects.filter(IsSilenced(timezone.now(), source))
+    assert group not in FailureGroup.objects.filter(IsSilenced(until, OUTBOX))
 
 
 @pytest.mark.parametrize("by_merge", [False, True])

@@ -144,7 +144,7 @@ def create_varied_pages():
     """Create letters, groups, runs and messages in every state, and yield their URLs."""
     letters = create_varied_letters()
     yield from (get_url("letter_detail", letter) for letter in letters)
-    mute = {"muted_until_count": 9, "muted_until_generation": "build-9"}
+    mute = {"muted_until_generation": "build-9"}
     for group, state in zip(FailureGroup.objects.all(), GroupState, strict=False):
         FailureGroup.objects.filter(pk=group.pk).update(state=state, fixed_in_generation="build-2", **mute)
         yield get_url("group_detail", group)

@@ -151,11 +151,10 @@ def test_unknown_group_is_not_found(page):
     [
         ("assign", {}, {"owner": "olga"}),
         ("assign", {"owner": ""}, {"owner": None}),
-        ("mute", {"condition": "muted_until_count", "muted_until_count": 9}, {"muted_until_count": 9}),
         (
             "mute",
-            {"condition": "muted_until_generation", "muted_until_generation": "b2", "muted_until_count": 9},
-            {"muted_until_generation": "b2", "muted_until_count": None},
+            {"condition": "muted_until_generation", "muted_until_generation": "b2", "muted_until": "2999-01-01T00:00"},
+            {"muted_until_generation": "b2", "muted_until": None},
         ),
         (
             "mute",
@@ -208,7 +207,6 @@ def test_action_without_effect_is_not_reported_as_a_success(page):
         ("mute", "muted_until", "2001-01-01T12:00"),
         ("mute", "muted_until", "soon"),
         ("mute", "muted_until_generation", ""),
-        ("mute", "muted_until_count", "1"),
         ("links", "runbook", "javascript:alert(1)"),
     ],
 )

@@ -154,7 +154,6 @@ def test_sort_orders(page):
     ("fields", "query"),
     [
         ({"state": "resolved"}, {"state": "resolved"}),
-        ({"muted_until_count": 5}, {"state": "muted"}),
         ({"owner": "vera"}, {"owner": "vera"}),
         ({"owner": None}, {"owner": "-"}),
         ({"message_type": "shop.Ship"}, {"type": "shop.Ship"}),
@@ -162,7 +161,7 @@ def test_sort_orders(page):
     ],
 )
 def test_filter_selects_matching_groups(page, fields, query):
-    create_group(owner="olga", ticket="PAY-1000", muted_until_count=1)
+    create_group(owner="olga", ticket="PAY-1000", muted_until=timezone.now())
     group = create_group(**fields)
     search.update_index()
 
