@@ -12,6 +12,7 @@ from queues import projects, send
 from queues.core.registry import Registry
 from queues.perspectives import subscribe
 from tests.support.factories import create_user
+from tests.support.isolation import reset_process_state  # noqa: F401 - an autouse fixture
 from tests.support.sources import DESTINATION, QUEUES, SourceDriver, create_driver
 from tests.support.tiers import slow_after
 

@@ -26,6 +26,12 @@ NOON = datetime(2026, 1, 15, 12, tzinfo=UTC)
 _minutes = itertools.count()
 
 
+def reset_clock() -> None:
+    """Date the next letter or run at `NOON`. Each further one is a minute later."""
+    global _minutes
+    _minutes = itertools.count()
+
+
 def create_user(name: str, group: str | None = None, **fields: Any) -> User:
     """Create a user, optionally in the "Viewers", "Operators" or "Leads" group."""
     user = User.objects.create_user(name, password=PASSWORD, **fields)

@@ -32,9 +32,9 @@ def pass_time(duration: timedelta) -> None:
 
 def settle() -> None:
     """Dispatch and deliver until nothing more happens without time passing."""
-    dispatch_runs(5)
+    dispatch_runs(60)
     while any(drain(source).messages for source in SOURCES):
-        dispatch_runs(5)
+        dispatch_runs(60)
 
 
 def skip_to_next_probe(run: RecoveryRun) -> timedelta:

@@ -56,7 +56,7 @@ def workers(monkeypatch):
 
     def work(_seconds):
         with transaction.atomic():
-            dispatch_runs(1)
+            dispatch_runs(60)
         drain()
 
     monkeypatch.setattr(time, "sleep", work)
@@ -248,7 +248,7 @@ def test_pause_resume_and_stop(fail_messages):
     fail_messages(4)
     run_id = start_run(canary=0, rate=0.001)
     with transaction.atomic():
-        dispatch_runs(1)
+        dispatch_runs(60)
 
     assert parse_json_lines(run("runs", "pause", run_id, "--comment=lunch", "--json"))[0]["state"] == "paused"
     assert run("runs", "pause", run_id).code == 2

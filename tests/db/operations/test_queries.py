@@ -11,6 +11,7 @@ from deadletters.filters import InboxFilter, StreamFilter
 from deadletters.operations.queries import depth, detail, messages, streams, workers
 from queues.models import Destination, InboxMessage, SourcePause, Stream
 from queues.stats import get_stats
+from tests.support.isolation import fresh_tables
 from tests.support.queued import (
     create_message,
     create_messages_in_every_state,
@@ -27,8 +28,7 @@ FILL_INBOX = """
 INSERT INTO wh_inbox (message_id, message_type, event_data, stream_id, scheduled_for)
 SELECT gen_random_uuid(), 'type.' || n % 50, '{}', CASE WHEN n % 3 = 0 THEN md5((n % 90)::text)::uuid END,
        now() + (n - 3000) * interval '1 s'
-  FROM generate_series(1, 6000) n;
-ANALYZE wh_inbox
+  FROM generate_series(1, 6000) n
 """
 
 
@@ -141,7 +141,7 @@ def test_paused_type_needs_no_worker(paused_type):
 def test_inbox_queries_use_the_due_time_index(monkeypatch):
     for module in (depth, workers, messages):
         monkeypatch.setattr(module, "SCAN_LIMIT", 50)
-    with connection.cursor() as cursor:
+    with fresh_tables("wh_inbox"), connection.cursor() as cursor:
         cursor.execute(FILL_INBOX)
         cursor.execute("SET LOCAL enable_seqscan = off")  # The table is too small for the planner to prefer an index.
 
@@ -159,11 +159,11 @@ def test_inbox_queries_use_the_due_time_index(monkeypatch):
 
 
 def test_blocked_streams_use_their_index():
-    with connection.cursor() as cursor:
+    with fresh_tables("wh_streams"), connection.cursor() as cursor:
         cursor.execute(
             "INSERT INTO wh_streams (queue, stream_id, due_at, held_by)"
             " SELECT 'wh_inbox', gen_random_uuid(), now(), CASE WHEN n % 500 = 0 THEN gen_random_uuid() END"
-            "   FROM generate_series(1, 6000) n; ANALYZE wh_streams"
+            "   FROM generate_series(1, 6000) n"
         )
 
     assert "wh_streams_held" in explain_all(lambda: streams.get_blocked_streams(StreamFilter()))

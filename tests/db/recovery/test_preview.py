@@ -20,6 +20,7 @@ from queues.models import (
     Stream,
 )
 from tests.support.factories import create_letter, create_run
+from tests.support.isolation import fresh_tables
 from tests.support.rows import store_event
 
 pytestmark = pytest.mark.django_db
@@ -260,7 +261,8 @@ def test_empty_run_has_an_empty_preview():
 
 
 def test_preview_uses_indexes():
-    run = create_run([create_letter() for _ in range(3)])
+    with fresh_tables("wh_dead_letters", "deadletters_recovery_runs", "deadletters_recovery_items"):
+        run = create_run([create_letter() for _ in range(3)])
     with connection.cursor() as cursor:
         # The tables are too small for the planner to prefer an index, so only check that it can use one.
         for method in ("seqscan", "bitmapscan", "sort"):

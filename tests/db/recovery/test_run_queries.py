@@ -13,6 +13,7 @@ from deadletters.models import FailureGroup, GroupFingerprint, ItemState, Recove
 from deadletters.models.run_reasons import ItemReason
 from deadletters.recovery.queries import runs
 from tests.support.factories import NOON, create_letter, create_run
+from tests.support.isolation import fresh_tables
 
 pytestmark = pytest.mark.django_db
 
@@ -164,7 +165,8 @@ def test_runs_of_a_letter_are_listed_newest_first():
     ids=["list", "a later page", "of a group", "letters", "failures first", "of a state", "totals"],
 )
 def test_queries_use_indexes(run_query, index):
-    run = create_run([create_letter() for _ in range(3)])
+    with fresh_tables("wh_dead_letters", "deadletters_recovery_runs", "deadletters_recovery_items"):
+        run = create_run([create_letter() for _ in range(3)])
     with connection.cursor() as cursor:
         for method in ("seqscan", "bitmapscan", "sort"):
             cursor.execute(f"SET LOCAL enable_{method} = off")

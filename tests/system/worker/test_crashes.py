@@ -173,7 +173,7 @@ def test_drainer_waits_while_the_database_is_read_only(shop):
         try:
             cursor.execute(
                 "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity"
-                " WHERE datname = current_database() AND pid <> pg_backend_pid()"
+                " WHERE datname = current_database() AND usename = current_user AND pid <> pg_backend_pid()"
             )
             message_id = send("test.Good", "a").message_id
             eventually(lambda: "read-only" in shop.log(drainer), "a write is rejected")

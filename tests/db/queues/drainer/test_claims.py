@@ -16,6 +16,7 @@ from queues.store import claims
 from queues.store.claims import ClaimKind, Lease
 from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.isolation import fresh_tables
 from tests.support.sources import DESTINATION, PERSPECTIVE, TYPE, attempt_counters
 
 pytestmark = pytest.mark.django_db
@@ -237,8 +238,8 @@ def test_lanes_are_listed_in_pages(monkeypatch):
 
 
 def test_claim_does_not_read_the_backlog_of_a_paused_type(sql):
-    sql(INSERT_BACKLOG)
-    sql("ANALYZE wh_inbox")
+    with fresh_tables("wh_inbox"):
+        sql(INSERT_BACKLOG)
     pause(INBOX, PauseKind.TYPE, "test.Backlog")
     message_id = send(TYPE, 0).message_id
     before = sql(INDEX_ENTRIES_READ)[0]["n"]

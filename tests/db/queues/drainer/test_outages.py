@@ -30,9 +30,9 @@ def execute(statement):
 
 
 def cut_all_connections():
-    """End every session of the database, as a restart does."""
+    """End every session of the database, as a restart does. This role may not end those of autovacuum."""
     others = "FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
-    run_concurrently(lambda: execute(f"SELECT pg_terminate_backend(pid) {others}"))
+    run_concurrently(lambda: execute(f"SELECT pg_terminate_backend(pid) {others} AND usename = current_user"))
 
 
 def drain_to_the_end():

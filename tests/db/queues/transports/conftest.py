@@ -1,12 +1,9 @@
 import pytest
 
-from queues import circuits
 from queues.transports.kombu import close_all
 
 
 @pytest.fixture(autouse=True)
-def reset_publishing_state():
-    circuits.reset()
+def close_publishers():
     yield
-    circuits.reset()
     close_all()
