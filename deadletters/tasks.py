@@ -40,7 +40,6 @@ from queues.conf import conf
 from queues.models import ServiceInstance
 from queues.tasks import poll_and_wait, poll_or_merge, queues_task
 
-IMPORT_TASK = "deadletters.import_letters"
 INDEX_SECONDS = 3
 """Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
 SCAN_SECONDS = 1
@@ -190,15 +189,8 @@ def dispatch_runs(task: Task) -> None:
         poll_and_wait(task, conf().poll_interval_seconds)  # The ticks may be waiting behind many of these tasks.
 
 
-@queues_task(name=IMPORT_TASK)
-def run_due_imports(task: Task, _name: str | None = None) -> None:
-    """Receive an earlier version's task, which could name a connector."""
-    poll_or_merge(task)
-
-
-# The schedule's task is only a wake-up: its entry decides whether a scan is due. The other names are obsolete.
-for _name in {SCHEDULER.task, *schedule.get_obsolete_tasks("deadletters")} - {DISPATCHER.task, IMPORT_TASK}:
-    queues_task(name=_name)(poll_or_merge)
+# The schedule's task is only a wake-up: its entry decides whether a scan is due.
+queues_task(name=SCHEDULER.task)(poll_or_merge)
 
 schedule.ENTRIES.append(RECOVERY_SCHEDULE)
 periodic.PROVIDERS.insert(0, list_work)

@@ -15,26 +15,8 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from queues.conf import DEFAULT_CELERY_QUEUES, conf
-from queues.wakeups import DRAIN_TASK
 
 TICK_TASK = "queues.tick"
-OBSOLETE_ENTRIES = {
-    "queues: poll inbox": DRAIN_TASK,
-    "queues: poll outbox": DRAIN_TASK,
-    "queues: poll perspective": DRAIN_TASK,
-    "queues: roll up counters": "queues.roll_up_counters",
-    "queues: cleanup": "queues.cleanup",
-    "dead letters: import letters": "deadletters.import_letters",
-    "dead letters: roll up counts": "deadletters.roll_up_counts",
-    "dead letters: check builds": "deadletters.check_builds",
-    "dead letters: dispatch runs": "deadletters.dispatch_runs",
-    "dead letters: sweep recoveries": "deadletters.sweep_recoveries",
-    "dead letters: apply retention": "deadletters.apply_retention",
-    "dead letters: check alerts": "deadletters.check_alerts",
-    "dead letters: cleanup": "deadletters.cleanup",
-}
-"""The names and tasks of the entries that commits up to c383fe20 created."""
-
 QUEUE_HEADER = "configured_queue"
 """A django-celery-beat row has the name from CELERY_QUEUES in this header. Any other queue was chosen in the admin."""
 
@@ -122,11 +104,6 @@ def get_entries() -> list[Entry]:
     return [get_tick(), *ENTRIES]
 
 
-def get_obsolete_tasks(app_label: str) -> set[str]:
-    """Return the tasks of an app's obsolete entries, except the drain."""
-    return {task for task in OBSOLETE_ENTRIES.values() if task.startswith(f"{app_label}.")} - {DRAIN_TASK}
-
-
 def add_to_beat(sender: Service, **_: Any) -> None:
     """Handle `beat_init`: add the tasks to the scheduler, unless `beat_schedule` already has their names."""
     scheduler = sender.scheduler
@@ -154,15 +131,12 @@ def add_to_beat(sender: Service, **_: Any) -> None:
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
     """Create the missing django-celery-beat rows, if that app is installed. Intervals are rounded to whole seconds.
 
-    Obsolete rows are deleted. The others follow a renamed queue, and keep an administrator's edits.
+    Existing rows follow a renamed queue, and keep an administrator's edits.
     """
     if not apps.is_installed("django_celery_beat"):
         return
     from django_celery_beat import models
 
-    for name, obsolete_task in OBSOLETE_ENTRIES.items():
-        if name not in current_app.conf.beat_schedule:
-            _delete_rows(name=name, task=obsolete_task)
     existing = models.PeriodicTask.objects.in_bulk([task.name for task in get_entries()], field_name="name")
     for task in get_entries():
         if task.task.partition(".")[0] in exclude_apps:
@@ -172,9 +146,6 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
             if task.queue != row.queue == headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[task.role]):
                 row.queue, row.headers = task.queue, json.dumps({**headers, QUEUE_HEADER: task.queue})
                 row.save(update_fields=["queue", "headers"])
-            if row.expire_seconds and row.expire_seconds == task.seconds:  # As an earlier version created it.
-                row.expire_seconds = None
-                row.save(update_fields=["expire_seconds"])
             continue
         seconds = max(round(task.interval_seconds), 1)
         # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
@@ -192,15 +163,10 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
 
 
 def delete_database_entries(app_label: str) -> None:
-    """Delete the django-celery-beat rows that run an app's tasks."""
-    _delete_rows(task__startswith=f"{app_label}.")
-
-
-def _delete_rows(**lookup: str) -> None:
-    """Delete django-celery-beat rows, and their intervals unless they are still in use."""
+    """Delete the django-celery-beat rows that run an app's tasks, and their intervals unless they are still in use."""
     from django_celery_beat import models
 
-    entries = models.PeriodicTask.objects.filter(**lookup)
+    entries = models.PeriodicTask.objects.filter(task__startswith=f"{app_label}.")
     if not (intervals := list(entries.values_list("interval", flat=True))):
         return
     entries.delete()

@@ -31,7 +31,7 @@ class StateCounts:
     Attributes:
         waiting: Due, but not being processed.
         delayed: Due in the future.
-        held: In a stream that a dead letter blocks.
+        blocked: In a stream that a dead letter blocks.
         stopped: Stopped by an operator.
         in_flight: Leased by a drainer. In a leased stream, only the first message counts.
         processed: Marked as processed, but not deleted, by a drainer from another library.
@@ -39,7 +39,7 @@ class StateCounts:
 
     waiting: int = 0
     delayed: int = 0
-    held: int = 0
+    blocked: int = 0
     stopped: int = 0
     in_flight: int = 0
     processed: int = 0

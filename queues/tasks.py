@@ -134,9 +134,7 @@ def poll_and_wait(task: Task, seconds: float) -> None:
         _wait_for_work(celery_queues)
 
 
-# An earlier version's tasks may still be in the broker, or come from a beat that has not been restarted.
-for _name in (wakeups.RUN_DUE_TASK, *schedule.get_obsolete_tasks("queues")):
-    queues_task(name=_name)(poll_or_merge)
+queues_task(name=wakeups.RUN_DUE_TASK)(poll_or_merge)
 
 
 def _poll(celery_queues: Collection[str], *, draining: Collection[str] = ()) -> None:

@@ -126,7 +126,6 @@ class JournalEntry:
     attempts: dict[UUID, int]
     """The attempts of each message at the time of the claim."""
     identities: list[MessageIdentity]
-    """Empty if an older version wrote the journal."""
 
 
 def read_entries(directory: Path) -> list[JournalEntry]:
@@ -145,9 +144,7 @@ def read_entries(directory: Path) -> list[JournalEntry]:
                 },
                 stream_ids={UUID(stream_id) for _, stream_id, *_ in claimed if stream_id},
                 attempts={UUID(message_id): attempts for message_id, _, attempts, *_ in claimed},
-                identities=[
-                    MessageIdentity(UUID(row[0]), row[3], row[4], row[5] and UUID(row[5])) for row in claimed if row[3:]
-                ],
+                identities=[MessageIdentity(UUID(row[0]), row[3], row[4], row[5] and UUID(row[5])) for row in claimed],
             )
         )
     return entries

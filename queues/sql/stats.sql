@@ -1,7 +1,7 @@
 -- Counts the rows of {{work}} by state; queues.stats.StateCounts defines the states. `oldest` is the earliest due
 -- time of a waiting message, or NULL. Scans the whole table and takes no row locks.
 CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timestamp()) RETURNS TABLE (
-    waiting bigint, delayed bigint, held bigint, stopped bigint, in_flight bigint, processed bigint, oldest timestamptz
+    waiting bigint, delayed bigint, blocked bigint, stopped bigint, in_flight bigint, processed bigint, oldest timestamptz
 ) LANGUAGE sql STABLE AS $$
     WITH leased AS (
         SELECT s.queue AS p_queue, s.stream_id, s.held_by FROM wh_streams s
@@ -14,14 +14,14 @@ CREATE FUNCTION queues_count_{{work}}(p_now timestamptz DEFAULT statement_timest
                 ORDER BY w.position LIMIT 1) h
     )
     SELECT count(*) FILTER (WHERE r.kind = 'waiting'), count(*) FILTER (WHERE r.kind = 'delayed'),
-           count(*) FILTER (WHERE r.kind = 'held'), count(*) FILTER (WHERE r.kind = 'stopped'),
+           count(*) FILTER (WHERE r.kind = 'blocked'), count(*) FILTER (WHERE r.kind = 'stopped'),
            count(*) FILTER (WHERE r.kind = 'in_flight'), count(*) FILTER (WHERE r.kind = 'processed'),
            min(r.scheduled_for) FILTER (WHERE r.kind = 'waiting')
       FROM (SELECT w.scheduled_for, CASE
                        WHEN w.processed_at IS NOT NULL THEN 'processed'
                        WHEN w.lease_expiry > p_now OR h.id IS NOT NULL AND w.scheduled_for <= p_now THEN 'in_flight'
                        WHEN w.scheduled_for >= queues_never() THEN 'stopped'
-                       WHEN s.held_by IS NOT NULL AND w.dead_letter_id IS DISTINCT FROM s.held_by THEN 'held'
+                       WHEN s.held_by IS NOT NULL AND w.dead_letter_id IS DISTINCT FROM s.held_by THEN 'blocked'
                        WHEN w.scheduled_for > p_now THEN 'delayed'
                        ELSE 'waiting' END AS kind
               FROM {{work}} w

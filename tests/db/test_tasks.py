@@ -30,7 +30,7 @@ from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
 from queues import periodic
 from queues.models import DueWork
-from queues.schedule import OBSOLETE_ENTRIES, create_database_entries
+from queues.schedule import create_database_entries
 from queues.tasks import tick
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter
@@ -125,31 +125,6 @@ def test_duplicate_task_recovers_each_letter_once():
 
     (run,) = RecoveryRun.objects.all()
     assert run.scope == {"letters": [str(letter.pk)]}
-
-
-def test_upgrade_deletes_only_obsolete_entries_and_keeps_the_edited_schedule():
-    hourly = IntervalSchedule.objects.create(every=1, period="hours")
-    schedule = PeriodicTask.objects.filter(task="deadletters.recover_due")
-    schedule.update(interval=hourly, enabled=False, expire_seconds=60)
-    for name, task in OBSOLETE_ENTRIES.items():
-        PeriodicTask.objects.create(name=name, task=task, interval=hourly)
-    PeriodicTask.objects.filter(name="queues: cleanup").update(task="shop.cleanup")
-    PeriodicTask.objects.create(name="mine", task="queues.cleanup", interval=hourly)
-
-    create_database_entries()
-
-    names = set(PeriodicTask.objects.values_list("name", flat=True))
-    assert names == {"queues: tick", "dead letters: recover due letters", "queues: cleanup", "mine"}
-    assert schedule.values_list("interval", "enabled", "expire_seconds").get() == (hourly.pk, False, None)
-
-
-@pytest.mark.parametrize("name", sorted({*OBSOLETE_ENTRIES.values()} - {"queues.drain", "deadletters.dispatch_runs"}))
-def test_obsolete_task_runs_the_due_work(name):
-    create_letter()
-
-    app.tasks[name](*(["memory"] if name == "deadletters.import_letters" else []))
-
-    assert FailureGroup.objects.count() == 1
 
 
 def test_backlog_of_due_letters_continues_without_waiting_for_the_schedule(monkeypatch, configure):

@@ -24,7 +24,6 @@ class Command(BaseCommand):
                 **asdict(source.counters),
                 "depth": source.counters.depth,
                 **asdict(source.states),
-                "blocked": source.states.held,
                 "oldest_seconds": None if source.oldest_seconds is None else round(source.oldest_seconds, 3),
                 "circuits_open": source.circuits_open,
                 "pauses": source.pauses,
@@ -38,8 +37,7 @@ class Command(BaseCommand):
             return
         self._write_row("", list(metrics))
         for name in metrics["inbox"]:
-            if name != "held":  # The older name of "blocked", which scripts still find in the JSON.
-                self._write_row(name.replace("_", " "), [_format_value(values[name]) for values in metrics.values()])
+            self._write_row(name.replace("_", " "), [_format_value(values[name]) for values in metrics.values()])
 
     def _write_row(self, label: str, cells: list[str]) -> None:
         self.stdout.write(" ".join([label.ljust(16), *(cell.rjust(15) for cell in cells)]))

@@ -58,10 +58,10 @@ def test_rows_are_counted_by_state(work, sql):
 
     result = source_stats(work.source)
 
-    assert result.states == StateCounts(waiting=2, delayed=1, stopped=1, processed=1, held=1)
+    assert result.states == StateCounts(waiting=2, delayed=1, stopped=1, processed=1, blocked=1)
     assert result.adds_up
     sql(f"DELETE FROM {table} WHERE {key} = %s", waiting)
-    assert source_stats(work.source).states == StateCounts(waiting=1, delayed=1, stopped=1, processed=1, held=1)
+    assert source_stats(work.source).states == StateCounts(waiting=1, delayed=1, stopped=1, processed=1, blocked=1)
 
 
 def make_due(work, sql, work_id, seconds_ago):
@@ -141,7 +141,7 @@ def test_blocked_takes_precedence_over_delayed_but_not_stopped(work, sql):
     claims.admit_streams(work.queue)
     Stream.objects.filter(queue=work.queue.name).update(held_by=uuid4())
 
-    assert source_stats(work.source).states == StateCounts(stopped=1, held=1)
+    assert source_stats(work.source).states == StateCounts(stopped=1, blocked=1)
 
 
 def test_only_recovered_message_of_blocked_stream_is_in_flight(work):
@@ -151,9 +151,9 @@ def test_only_recovered_message_of_blocked_stream_is_in_flight(work):
     claims.admit_streams(work.queue)
     Stream.objects.filter(queue=work.queue.name).update(held_by=letter)
 
-    assert source_stats(work.source).states == StateCounts(waiting=1, held=1)
+    assert source_stats(work.source).states == StateCounts(waiting=1, blocked=1)
     work.claim()
-    assert source_stats(work.source).states == StateCounts(in_flight=1, held=1)
+    assert source_stats(work.source).states == StateCounts(in_flight=1, blocked=1)
 
 
 def test_expired_lease_is_not_in_flight(work):
