@@ -16,7 +16,7 @@ from django.db.models import Model
 from kombu.serialization import registry
 from psycopg import IsolationLevel
 
-from queues.conf import UNVERSIONED, conf, dead_letter_store
+from queues.conf import REMOVED_SETTINGS, UNVERSIONED, conf, dead_letter_store
 from queues.definitions import get_app_labels
 from queues.migrating import describe_drift, reject_old_database
 from queues.routers import APP_LABELS
@@ -30,15 +30,26 @@ MIN_POSTGRESQL_VERSION = 15
 @register()
 def check_dead_letter_store(**_: Any) -> list[CheckMessage]:
     """Check that a dead letter store is configured. Without one, failing messages are retried indefinitely."""
-    hint = 'Set QUEUES["DEAD_LETTER_STORE"] = "deadletters.letters.store.Store".'
-    if conf().dead_letter_store is None:
-        message = "No dead letter store is set, so failed messages stay in their queue."
-        return [checks.Warning(message, hint=hint, id="queues.W001")]
+    hint = 'Add "deadletters" to INSTALLED_APPS, and leave QUEUES["DEAD_LETTER_STORE"] unset.'
     try:
-        dead_letter_store()
+        store = dead_letter_store()
     except ImportError as exc:
         return [checks.Error(f"The dead letter store cannot be imported: {exc}", hint=hint, id="queues.E001")]
+    if store is None:
+        message = "There is no dead letter store, so failed messages stay in their queue."
+        return [checks.Warning(message, hint=hint, id="queues.W001")]
     return []
+
+
+@register()
+def check_removed_settings(**_: Any) -> list[CheckMessage]:
+    """Check for keys of QUEUES that no longer have an effect."""
+    hint = "Delete it from QUEUES, or from DEADLETTERS_QUEUES in the stand-alone product."
+    return [
+        checks.Warning(f"The setting {name} has been removed, and is ignored.", hint=hint, id="queues.W012")
+        for name in getattr(settings, "QUEUES", {})
+        if name.upper() in REMOVED_SETTINGS
+    ]
 
 
 @register()

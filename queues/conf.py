@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from django.apps import apps
 from django.conf import settings
 from django.core.signals import setting_changed
 from django.dispatch import receiver
@@ -42,6 +43,20 @@ DEFAULT_CELERY_QUEUES: Mapping[str, str] = {
 }
 """The default name of the Celery queue for each role. A source's role is its short name."""
 
+DASHBOARD_STORE = "deadletters.letters.store.Store"
+
+REMOVED_SETTINGS = (
+    "CLAIM_BATCH",
+    "CLAIM_BYTES",
+    "CLAIM_PER_STREAM",
+    "COMMIT_BATCH_MS",
+    "OFFLOAD_PAYLOAD_BYTES",
+    "RECEIVE_BATCH",
+    "RELEASE_UNSTARTED_SECONDS",
+    "WAKEUP_DEBOUNCE_MS",
+)
+"""Keys of version 0.1.0 that are now ignored. A system check reports them."""
+
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
     "inbox": "queues.transports.inbox.InboxTransport",
@@ -63,8 +78,8 @@ def _default_journal_dir() -> Path:
 class QueueSettings:
     """Validated settings. Raises InvalidSetting for a value that cannot be used."""
 
-    dead_letter_store: str | None = None
-    """Dotted path of a `DeadLetterStore`. Without one, failed messages stay in their queue."""
+    dead_letter_store: str | None = DASHBOARD_STORE
+    """Dotted path of a `DeadLetterStore`. With None, failed messages stay in their queue."""
     service: str = "queues"
     """The name under which this project's workers report."""
     generation: str = UNVERSIONED
@@ -103,24 +118,12 @@ class QueueSettings:
     """How long a claim lasts unless it is renewed."""
     renewal_seconds: float = 10
     """How often claims are renewed."""
-    release_unstarted_seconds: float = 1
-    """Claimed messages that have not started within this time are released to other drainers."""
-    claim_batch: int = 500
-    """The maximum number of messages per claim."""
-    claim_per_stream: int = 50
-    """The maximum number of messages of one stream per claim."""
-    claim_bytes: int = 16 * 1024 * 1024
-    """The maximum size of the bodies that are loaded with a claim. Large bodies are loaded one at a time."""
     commit_batch_size: int = 50
     """Messages per transaction with `batch_commit`. More than 64 savepoints slow down other PostgreSQL sessions."""
-    commit_batch_ms: float = 50
-    """With `batch_commit`, no further message joins a transaction after this time."""
     drain_seconds: float = 10
     """How long a Celery task keeps claiming messages before it frees its process for other tasks."""
     poll_interval_seconds: float = 5
     """The interval of the tick, which finds delayed messages, missed wake-ups and due periodic work."""
-    wakeup_debounce_ms: float = 100
-    """A process sends at most one wake-up per source in this time. With 0, it sends one for every commit."""
     instance_timeout_seconds: float = 60
     """A worker without a heartbeat for this long is considered stopped."""
 
@@ -134,15 +137,11 @@ class QueueSettings:
     """The timeout for connecting to a broker and for its confirmation."""
     transport_max_wait_seconds: float = 3 * 24 * 3600
     """How long a message waits for an unreachable destination before its attempts start to count."""
-    receive_batch: int = 100
-    """Broker messages that `queues receive` stores and acknowledges at a time."""
 
     json_encoder: str = "queues.PayloadEncoder"
     """Dotted path of the `json.JSONEncoder` subclass whose `default()` converts payload values that are not JSON."""
     max_payload_bytes: int = 64 * 1024 * 1024
     """Larger payloads are rejected."""
-    offload_payload_bytes: int = 1024 * 1024
-    """Larger payloads are stored as bytes only, without a jsonb copy."""
     max_payload_depth: int = 100
     """The maximum nesting depth of a payload."""
     deduplication_days: int | None = 30
@@ -173,7 +172,7 @@ class QueueSettings:
 
         for name in (setting.name for setting in fields(self) if setting.type in (int, float)):
             value = getattr(self, name)
-            allows_zero = name in ("wakeup_debounce_ms", "unhandled_grace_seconds", "delivery_log_months_ahead")
+            allows_zero = name in ("unhandled_grace_seconds", "delivery_log_months_ahead")
             if not isinstance(value, int | float) or not (value >= 0 if allows_zero else value > 0):
                 raise InvalidSetting(name.upper(), value, "0 or more" if allows_zero else "more than 0")
         if self.renewal_seconds >= self.lease_seconds:
@@ -241,11 +240,7 @@ class QueueSettings:
 
     @cached_property
     def _payload_limits(self) -> PayloadLimits:
-        return PayloadLimits(
-            offload_bytes=self.offload_payload_bytes,
-            max_bytes=self.max_payload_bytes,
-            max_depth=self.max_payload_depth,
-        )
+        return PayloadLimits(max_bytes=self.max_payload_bytes, max_depth=self.max_payload_depth)
 
     @property
     def lease(self) -> timedelta:
@@ -312,7 +307,11 @@ def _check_integer(name: str, value: object, minimum: int, maximum: int) -> None
 @cache
 def conf() -> QueueSettings:
     """Return the current settings. Raises InvalidSetting for an invalid value or an unknown key."""
-    values: dict[str, Any] = {name.lower(): value for name, value in getattr(settings, "QUEUES", {}).items()}
+    values: dict[str, Any] = {
+        name.lower(): value
+        for name, value in getattr(settings, "QUEUES", {}).items()
+        if name.upper() not in REMOVED_SETTINGS
+    }
     allowed = sorted(setting.name for setting in fields(QueueSettings))
     for name, value in values.items():
         if name not in allowed:
@@ -326,9 +325,11 @@ def conf() -> QueueSettings:
 
 @cache
 def dead_letter_store() -> DeadLetterStore | None:
-    """Return an instance of DEAD_LETTER_STORE, or None if it is not set."""
+    """Return an instance of DEAD_LETTER_STORE, or None. The default needs the `deadletters` app."""
     path = conf().dead_letter_store
-    return import_string(path)() if path else None
+    if not path or (path == DASHBOARD_STORE and not apps.is_installed("deadletters")):
+        return None
+    return import_string(path)()
 
 
 @cache

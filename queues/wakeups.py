@@ -17,6 +17,7 @@ from celery import current_app
 from django.db import transaction
 
 from queues.conf import conf
+from queues.core import tuning
 from queues.core.sources import SHORT_NAMES
 from queues.logs import get_logger
 
@@ -147,7 +148,7 @@ class _Publisher:
                     continue
                 del self._due_at[wakeup]
                 self._debounced_until = {key: until for key, until in self._debounced_until.items() if until > now}
-                self._debounced_until[wakeup] = now + conf().wakeup_debounce_ms / 1000
+                self._debounced_until[wakeup] = now + tuning.WAKEUP_DEBOUNCE_MS / 1000
                 return wakeup
             self._is_running = False
             self._condition.notify_all()

@@ -12,6 +12,7 @@ os.environ.setdefault("DEADLETTERS_CAPTURE_CELERY", "off")  # Tests configure th
 from deadletters.standalone import settings as standalone
 from deadletters.standalone.settings import *  # noqa: F403
 from deadletters.standalone.settings import QUEUES as STANDALONE_QUEUES
+from queues.core import tuning
 
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 STORAGES = {
@@ -25,8 +26,8 @@ atexit.register(shutil.rmtree, JOURNAL_DIR, ignore_errors=True)
 QUEUES = {
     **STANDALONE_QUEUES,
     "JOURNAL_DIR": JOURNAL_DIR,
-    "WAKEUP_DEBOUNCE_MS": 0,  # Debouncing would carry state between tests.
 }
+tuning.WAKEUP_DEBOUNCE_MS = 0  # Debouncing would carry state between tests.
 
 # Tests configure their own links.
 DEADLETTERS = {**standalone.DEADLETTERS, "LINKS": [], "SUBJECT_LINKS": {}}

@@ -1,6 +1,7 @@
 """Migrate the database, create the admin user, collect static files and add the demo's history.
 
-`deadletters run` runs this module as a subprocess. Its last line of output is the admin's password, as JSON.
+`deadletters run` runs this module as a subprocess. Its last line of output is JSON with the admin's password and
+the warnings to display.
 """
 
 import fcntl
@@ -54,7 +55,10 @@ def main() -> int:
     except StartupError as exc:
         sys.stderr.write(f"{exc}\n")
         return 1
-    sys.stdout.write(json.dumps(password) + "\n")
+    from queues.checks import check_removed_settings
+
+    warnings = [f"{warning.msg} {warning.hint}" for warning in check_removed_settings()]
+    sys.stdout.write(json.dumps({"password": password, "warnings": warnings}) + "\n")
     return 0
 
 

@@ -99,7 +99,10 @@ def _prepare(paths: DataPaths, environment: dict[str, str]) -> str | None:
     if result.returncode:
         last_line = (tail(log).strip().splitlines() or ["No output."])[-1]
         raise StartupError(f"{last_line}\nSet-up failed: see {log}.")
-    password: str | None = json.loads(result.stdout.splitlines()[-1])
+    output = json.loads(result.stdout.splitlines()[-1])
+    for warning in output["warnings"]:
+        _print(warning)
+    password: str | None = output["password"]
     return password
 
 

@@ -201,7 +201,6 @@ SOCIALACCOUNT_PROVIDERS = {"openid_connect": {"APPS": get_oidc_apps(), "OAUTH_PK
 OIDC_GROUPS = env.comma_list("DEADLETTERS_OIDC_GROUPS", [])
 
 QUEUES = {
-    "DEAD_LETTER_STORE": "deadletters.letters.store.Store",
     "GENERATION": GENERATION,
     "JOURNAL_DIR": DATA_DIR / "run",
     "DRAIN_SECONDS": DRAIN_SECONDS,

@@ -12,6 +12,7 @@ from django.db import Error, connection
 
 from queues import heartbeat
 from queues.conf import conf
+from queues.core import tuning
 from queues.drainer import dispatch, record
 from queues.drainer.crash_journal import ClaimJournal
 from queues.drainer.delivery import Delivery, Result
@@ -81,7 +82,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     journal.add_messages(rows)
 
     # Large bodies are loaded one at a time, when their message starts, to bound memory.
-    max_bytes = conf().claim_bytes // conf().claim_batch
+    max_bytes = tuning.CLAIM_BYTES // tuning.CLAIM_BATCH
     try:
         bodies = dispatch.load_messages(lane.queue.source, [row for row in rows if row.body_bytes <= max_bytes])
     except Error as error:
@@ -101,7 +102,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     record.write_log([delivery.worker_lost() for delivery in interrupted])
 
     now = time.monotonic()
-    claim = Claim(lane, lease, journal, now, now + conf().release_unstarted_seconds, now + conf().renewal_seconds)
+    claim = Claim(lane, lease, journal, now, now + tuning.RELEASE_UNSTARTED_SECONDS, now + conf().renewal_seconds)
     jobs = _divide(claim, deliveries)
     claim.jobs.update(jobs)
     return jobs

@@ -9,7 +9,7 @@ from functools import partial
 from deadletters.common.failures.failure import Failure
 from queues import heartbeat, hooks, outbox, perspectives
 from queues.conf import conf, dead_letter_store
-from queues.core import tracing
+from queues.core import tracing, tuning
 from queues.core.calling import call
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.exceptions import PayloadUnreadable
@@ -75,7 +75,7 @@ def load_messages(source: str, rows: Sequence[ClaimedMessage]) -> dict[int, Body
     cycles = {row.position: (row.dead_letter_id, row.cycle) for row in rows if row.dead_letter_id}
     if source != OUTBOX or not cycles or not (store := dead_letter_store()):
         return bodies
-    recoveries = store.load_recoveries(list(cycles.values()), conf().claim_bytes // conf().claim_batch)
+    recoveries = store.load_recoveries(list(cycles.values()), tuning.CLAIM_BYTES // tuning.CLAIM_BATCH)
     for position in bodies.keys() & cycles.keys():
         bodies[position] = bodies[position]._replace(recovery=recoveries.get(cycles[position]))
     return bodies

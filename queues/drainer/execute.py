@@ -10,7 +10,7 @@ from uuid import UUID
 from django.db import transaction
 
 from queues.conf import classifiers, conf
-from queues.core import calling
+from queues.core import calling, tuning
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
 from queues.drainer import dispatch, record
@@ -117,7 +117,7 @@ class JobRunner:
                 if not self.session.is_nested:
                     transaction.on_commit(after_commit)
                 self.session.mark_transaction()
-                commit_by = time.monotonic() + conf().commit_batch_ms / 1000
+                commit_by = time.monotonic() + tuning.COMMIT_BATCH_MS / 1000
                 delivery: Delivery | None = first
                 while delivery:
                     result = self.call_in_transaction(delivery, is_shared=is_shared)

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from queues.conf import conf
+from queues.core import tuning
 from queues.core.registry import Handler
 from queues.core.sources import Queue
 from queues.store.claims import ClaimedMessage, ClaimKind
@@ -69,7 +70,7 @@ class Lane:
     def get_claim_limit(self, idle_workers: int) -> int:
         """Return how many messages to claim now, given the number of workers that could be started."""
         target = idle_workers + (len(self.workers) + idle_workers) * self.prefetch_per_worker
-        target = min(target, 2 * conf().claim_batch)
+        target = min(target, 2 * tuning.CLAIM_BATCH)
         waiting = sum(len(job.deliveries) for job in self.ready.copy())
         # Refilling at the halfway point keeps the workers busy with few claims.
-        return min(target - waiting, conf().claim_batch) if waiting <= target // 2 else 0
+        return min(target - waiting, tuning.CLAIM_BATCH) if waiting <= target // 2 else 0

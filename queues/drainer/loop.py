@@ -15,6 +15,7 @@ from django.db import Error, connection
 
 from queues import circuits, heartbeat, hooks, perspectives
 from queues.conf import conf
+from queues.core import tuning
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
 from queues.drainer import dispatch, record, watchdog
@@ -119,7 +120,7 @@ def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False)
             for queue in state.queues:
                 made_progress |= state.poll(queue, full=True)
             for lane in state.lanes.values():
-                for job in state.claim(lane, limit=conf().claim_batch, per_stream=conf().claim_per_stream):
+                for job in state.claim(lane, limit=tuning.CLAIM_BATCH, per_stream=tuning.CLAIM_PER_STREAM):
                     JobRunner(job, session, should_stop).run()
                     state.finished.append(job)
                     made_progress = True
@@ -368,7 +369,7 @@ class ThreadedDrain(Drain):
                 continue
             idle_workers = self.count_idle_workers(lane)
             if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
-                per_stream = min(lane.prefetch_per_worker + 1, conf().claim_per_stream)
+                per_stream = min(lane.prefetch_per_worker + 1, tuning.CLAIM_PER_STREAM)
                 for job in self.claim(lane, limit=limit, per_stream=per_stream):
                     (self.isolated_jobs if job.run_alone else lane.ready).append(job)
                 watchdog.arm_backstop(self.claims)

@@ -15,6 +15,7 @@ from redis.exceptions import AuthenticationError, NoPermissionError
 
 from deadletters.common.publisher import disconnect, is_declared, open_channel
 from queues.conf import conf
+from queues.core import tuning
 from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady
 from queues.transports.incoming import IncomingMessage
 from queues.transports.kombu import create_connection
@@ -104,7 +105,7 @@ class AmqpConsumer:
         self._queue = queue
         self._buffer: list[IncomingMessage] = []
         channel.auto_decode = False  # Keep the original bytes, whichever encoding the sender declares.
-        channel.basic_qos(0, conf().receive_batch, False)
+        channel.basic_qos(0, tuning.RECEIVE_BATCH, False)
         KombuConsumer(channel, [Queue(queue)], on_message=self._on_message, auto_declare=False).consume()
 
     def fetch(self, *, wait: float) -> list[IncomingMessage]:
@@ -132,7 +133,7 @@ class AmqpConsumer:
 
     def _is_buffer_full(self) -> bool:
         size = sum(len(message.body) for message in self._buffer)
-        return len(self._buffer) >= conf().receive_batch or size >= conf().claim_bytes
+        return len(self._buffer) >= tuning.RECEIVE_BATCH or size >= tuning.CLAIM_BYTES
 
     def _on_message(self, message: Any) -> None:
         self._buffer.append(
@@ -200,7 +201,7 @@ class RedisConsumer:
 
     def _peek(self) -> list[IncomingMessage]:
         for key in self._keys:
-            if items := self._peek_script(keys=[key], args=[conf().receive_batch, conf().claim_bytes]):
+            if items := self._peek_script(keys=[key], args=[tuning.RECEIVE_BATCH, tuning.CLAIM_BYTES]):
                 return [_parse_list_item(key, item) for item in items]
         return []
 

@@ -9,6 +9,7 @@ from django.contrib.auth.models import User
 from django.db import connection
 
 from queues import projects, send
+from queues.core import tuning
 from queues.core.registry import Registry
 from queues.perspectives import subscribe
 from tests.support.factories import create_user
@@ -65,10 +66,12 @@ def expire_leases(sql: Callable[..., Any]) -> Callable[[], None]:
 
 
 @pytest.fixture
-def configure(settings: Any) -> Callable[..., None]:
-    """Return a function that overrides keys of the QUEUES setting."""
+def configure(settings: Any, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Return a function that overrides keys of the QUEUES setting, and constants of `queues.core.tuning`."""
 
     def change(**overrides: Any) -> None:
+        for name in overrides.keys() & vars(tuning):
+            monkeypatch.setattr(tuning, name, overrides.pop(name))
         settings.QUEUES = {**settings.QUEUES, **overrides}
 
     return change

@@ -55,7 +55,7 @@ def test_payload_of_1_mib_is_stored_as_json():
     text = json.dumps({"text": "x" * (MIB - len('{"text":""}'))}, separators=(",", ":"))
     send_many([NewMessage(type=roundtrip.TYPE, raw=text.encode())])
 
-    assert len(text) == MIB == conf().offload_payload_bytes
+    assert len(text) == MIB == conf().payload_limits().offload_bytes
     assert json.loads(InboxMessage.objects.get().event_data) == json.loads(text)
 
 

@@ -138,7 +138,7 @@ def test_invalid_payload_is_rejected(lead, text, problem):
 
 
 def test_oversized_payload_is_rejected(lead, configure):
-    configure(MAX_PAYLOAD_BYTES=100, OFFLOAD_PAYLOAD_BYTES=50)
+    configure(MAX_PAYLOAD_BYTES=100)
 
     with pytest.raises(ValidationError, match="cannot be sent"):
         edit(create_letter(), json.dumps("x" * 200), lead)

@@ -228,6 +228,16 @@ def test_run_refuses_a_database_older_than_the_baseline(start: Starter) -> None:
     assert psql("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == "django_migrations\n"
 
 
+@pytest.mark.slow
+def test_run_names_a_removed_setting_and_starts(start: Starter) -> None:
+    process = start("run", DEADLETTERS_DEMO="off", DEADLETTERS_QUEUES='{"CLAIM_BATCH": 5}')
+
+    assert "CLAIM_BATCH" in next(line for line in process.stdout if not line.startswith("Using "))
+    assert wait_for_banner(process)
+    process.terminate()
+    read_output(process)
+
+
 def can_sign_in(url: str, user: str, password: str) -> bool:
     cookies = CookieJar()
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(cookies))

@@ -17,7 +17,7 @@ from django.utils import translation
 from psycopg import IsolationLevel
 
 from deadletters.web.common.http import get_login_url, get_parent_page
-from queues.conf import DEFAULT_CELERY_QUEUES
+from queues.conf import DEFAULT_CELERY_QUEUES, REMOVED_SETTINGS
 
 urlpatterns = []
 DASHBOARD = path("ops/", include("deadletters.urls"))
@@ -64,6 +64,22 @@ def get_check_ids(**options):
     return {message.id for message in messages}
 
 
+@pytest.mark.parametrize("name", [*REMOVED_SETTINGS, "claim_batch"])
+def test_removed_setting_is_named_in_a_warning(settings, name):
+    settings.QUEUES = {**settings.QUEUES, name: 1}
+
+    (message,) = run_checks()
+
+    assert (message.id, name in message.msg, message.is_serious()) == ("queues.W012", True, False)
+
+
+@pytest.mark.slow
+def test_queues_without_the_dashboard_have_no_store(new_host):
+    new_host.append("mysite/settings.py", "INSTALLED_APPS.remove('deadletters')\nROOT_URLCONF = None")
+
+    assert "queues.W001" in new_host.manage("check").stderr
+
+
 def test_configured_project_passes():
     assert get_check_ids() == set()
 
@@ -71,7 +87,7 @@ def test_configured_project_passes():
 @pytest.mark.parametrize(
     ("name", "value", "check_id"),
     [
-        ("QUEUES", {}, "queues.W001"),
+        ("QUEUES", {"DEAD_LETTER_STORE": None}, "queues.W001"),
         ("QUEUES", {"DEAD_LETTER_STORE": "missing.Store"}, "queues.E001"),
         ("USE_TZ", False, "queues.E002"),
         ("QUEUES", {}, "queues.W007"),

@@ -101,9 +101,9 @@ class Route:
         return self.shop.run("queues", "drain", "outbox", *options, TEST_QUEUES=json.dumps(overrides))
 
     def start_receiver(self, *options: str):
-        settings = json.dumps({"RECEIVE_BATCH": 20, "TRANSPORT_TIMEOUT_SECONDS": 2})
+        variables = {"TEST_RECEIVE_BATCH": "20", "TEST_QUEUES": json.dumps({"TRANSPORT_TIMEOUT_SECONDS": 2})}
         return self.shop.run(
-            "queues", "receive", "--queue", self.queue, "--url", self.broker.url, *options, TEST_QUEUES=settings
+            "queues", "receive", "--queue", self.queue, "--url", self.broker.url, *options, **variables
         )
 
     def publish(self, count: int) -> set:

@@ -47,7 +47,7 @@ INVALID_VALUES = {
     "DELIVERY_LOG_RETENTION_DAYS": [0, 36_526, 1.5, "90", True],
     "DELIVERY_LOG_MONTHS_AHEAD": [-1, 121, None, 1.5],
     "JOURNAL_DIR": ["", None, 7],
-    "WAKEUP_DEBOUNCE_MS": [-1],
+    "UNHANDLED_GRACE_SECONDS": [-1],
     "MISSPELLED": [1],
 }
 

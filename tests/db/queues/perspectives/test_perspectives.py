@@ -106,8 +106,8 @@ def test_failure_does_not_delay_other_perspectives(project, make_events_due):
     assert applied_versions(totals) == [1, 2, 3]
 
 
-def test_backlog_does_not_starve_other_perspectives(project, settings):
-    settings.QUEUES = {**settings.QUEUES, "CLAIM_BATCH": 2, "CLAIM_PER_STREAM": 2}
+def test_backlog_does_not_starve_other_perspectives(project, configure):
+    configure(CLAIM_BATCH=2, CLAIM_PER_STREAM=2)
     order = []
     for name in ("big", "small"):
         projects(name, f"test.{name}")(lambda message: order.append(message.type))

@@ -294,8 +294,8 @@ def test_structured_cloud_event_is_received(queue):
 
 
 @pytest.mark.django_db
-def test_batch_is_limited_by_count_and_size(queue, settings, monkeypatch):
-    settings.QUEUES = {**settings.QUEUES, "RECEIVE_BATCH": 4, "CLAIM_BYTES": 80}
+def test_batch_is_limited_by_count_and_size(queue, configure, monkeypatch):
+    configure(RECEIVE_BATCH=4, CLAIM_BYTES=80)
     sizes, original = [], receiving.store_batch
 
     def record_size(batch, name):

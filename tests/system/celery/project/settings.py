@@ -36,7 +36,6 @@ else:
         "deadletters",
     ]
     QUEUES = {
-        "DEAD_LETTER_STORE": "deadletters.letters.store.Store",
         "GENERATION": "1.0",
         "JOURNAL_DIR": DIRECTORY / "journal",
     }
