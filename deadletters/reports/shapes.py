@@ -64,25 +64,30 @@ class Text(Field):
 
 
 class Masked(Text):
-    convert = staticmethod(mask_text)
+    def convert(self, value: Any) -> Any:
+        return mask_text(value)
 
 
 class Truncated(Text):
     """Text from another system, which is masked and then truncated."""
 
-    convert = staticmethod(mask_field)
+    def convert(self, value: Any) -> Any:
+        return mask_field(value)
 
 
 class Id(Field):
-    convert = staticmethod(str)
+    def convert(self, value: Any) -> Any:
+        return str(value)
 
 
 class Time(Field):
-    convert = staticmethod(format_time)
+    def convert(self, value: Any) -> Any:
+        return format_time(value)
 
 
 class JSONText(Field):
-    convert = staticmethod(RawJSON)
+    def convert(self, value: Any) -> Any:
+        return RawJSON(value)
 
 
 class Choice(Field):
