@@ -13,9 +13,9 @@ from deadletters.common.failures.failure import Subject, attribute, attribution
 from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import (
     MAX_WAIT,
+    AttemptOutcome,
     Cause,
     Classification,
-    Decision,
     Delay,
     ErrorAction,
     ErrorHandling,
@@ -203,7 +203,7 @@ def test_invalid_limits_are_rejected(options: dict[str, Any]) -> None:
         RetryLimits(**options)
 
 
-def simulate(limits: RetryLimits, raised: Iterator[ErrorHandling], *, max_calls: int) -> list[Decision]:
+def simulate(limits: RetryLimits, raised: Iterator[ErrorHandling], *, max_calls: int) -> list[AttemptOutcome]:
     """Return the decision after each attempt, stopping when the message is dead-lettered."""
     delays = 0
     decisions = []
@@ -273,7 +273,7 @@ def test_terminal_dead_letters_on_first_attempt() -> None:
         handling, attempts=1, delays=0, releases=0, limits=RetryLimits(max_attempts=None, max_delays=None)
     )
 
-    assert decision == Decision(
+    assert decision == AttemptOutcome(
         kind=OutcomeKind.TERMINAL, cause=Cause.TERMINAL, reason=FailureReason.VALIDATION_ERROR, delay=None
     )
 

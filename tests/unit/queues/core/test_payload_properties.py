@@ -66,10 +66,15 @@ def expand_repeats(shorthand: bytes) -> bytes:
 @example(b'{"a":1,"a":2}')
 @example(b'"\xed\xa0\x80"')
 @example(b"1e(9*5000)")
+@example(b"(7*50000)(7*50001)")
 def test_bytes_round_trip_or_are_rejected(shorthand: bytes) -> None:
     raw = expand_repeats(shorthand)
 
     encoded = try_encode(lambda: encode_bytes(raw, limits=LIMITS))
+    if len(raw) > LIMITS.max_bytes:
+        assert isinstance(encoded, InvalidMessage)
+        assert f"{LIMITS.max_bytes:,}" in encoded.reason
+        return
     if isinstance(encoded, InvalidMessage):
         with pytest.raises(PayloadUnreadable) as excinfo:
             decode_payload(None, raw, limits=LIMITS)
