@@ -44,7 +44,7 @@ celery-oldest: .venv-celery-oldest/.installed
 .venv-celery-oldest/.installed: $(RUNNABLE)
 	@rm -rf $(@D)
 	@$(PIP) --no-deps --target $(@D) \
-	  $$(sed -nE 's/^  "(amqp|billiard|celery|kombu|redis)>=([0-9.]+)".*/\1==\2/p' pyproject.toml)
+	  $$(sed -nE 's/^  "(amqp|billiard|celery|kombu|redis)>=([0-9.]+)[",].*/\1==\2/p' pyproject.toml)
 	@touch $@
 
 system-packages:

@@ -8,7 +8,9 @@ from importlib.metadata import PathDistribution
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
+from deadletters.client.build_version import compute_version
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import DeadLetter, RemoteSource
 from tests.contract.test_packaging import PYPROJECT, ROOT, list_files
@@ -62,8 +64,8 @@ def test_wheel_requires_only_celery_and_has_the_versions_of_the_full_project(whe
     client, project = PathDistribution(directory), PYPROJECT["project"]
 
     floors = [line for line in project["dependencies"] if line.startswith(("amqp>", "billiard>", "celery>", "kombu>"))]
-    assert sorted(client.requires) == floors
-    assert (client.version, client.metadata["Requires-Python"]) == (project["version"], project["requires-python"])
+    assert set(map(Requirement, client.requires)) == set(map(Requirement, floors))
+    assert (client.version, client.metadata["Requires-Python"]) == (compute_version(), project["requires-python"])
 
 
 def test_git_url_gives_the_same_files(wheel, tmp_path):
