@@ -42,21 +42,16 @@ $$;
 
 -- Inserts one archived row. Keys that are not columns are ignored, and columns without a value get their default.
 --
--- p_columns: {table: {renamed, defaults}}. renamed maps old column names to current ones, or to null for a removed
---     column. defaults has the values that Django, rather than the database, gives to a new row.
+-- p_columns: {table: {column: value}}, with the values that Django, rather than the database, gives to a new row.
 -- Returns false if p_skip_conflict is set and the row conflicts with another. Locks: only the new row.
 CREATE FUNCTION deadletters_restore_row(p_table text, p_row jsonb, p_columns jsonb, p_skip_conflict boolean DEFAULT false)
 RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    v_renamed jsonb := p_columns -> p_table -> 'renamed';
-    v_row jsonb;
+    v_row jsonb := (p_columns -> p_table) || p_row;
     v_names text;
     v_values text;
     v_count integer;
 BEGIN
-    SELECT (p_columns -> p_table -> 'defaults') || jsonb_object_agg(coalesce(v_renamed ->> e.key, e.key), e.value)
-      INTO v_row FROM jsonb_each(p_row) e WHERE v_renamed -> e.key IS DISTINCT FROM 'null';
-
     -- An archive has the same null for SQL and JSON. In a required column, it is a JSON null or stands for the default.
     SELECT string_agg(quote_ident(a.attname), ', '),
            string_agg(CASE WHEN a.attnotnull AND a.atttypid = 'jsonb'::regtype THEN format('$1 -> %L', a.attname)

@@ -53,14 +53,8 @@ BATCH_BYTES = 16 * 1024 * 1024
 """A batch ends once its payloads exceed this size, because its archive is built in memory."""
 
 ARCHIVED_MODELS = (DeadLetter, DeadLetterPayload, DeadLetterSubject, Occurrence, RecoveryToken, Note)
-COLUMN_CHANGES: Mapping[int, Mapping[str, Mapping[str, str | None]]] = {
-    2: {"wh_dead_letters": {"superseded_by": None}},
-}
-"""For each archive version and table, the new names of the columns that it renamed, or None for those it removed.
-
-A new column needs no new version if it is nullable or has a default. Lines without a version are version 1.
-"""
-ARCHIVE_VERSION = max(COLUMN_CHANGES)
+ARCHIVE_VERSION = 2
+"""The version of the format. A new column needs no new version if it is nullable or has a default."""
 
 _READ_VERSION_SQL = """
 SELECT coalesce((line ->> 'version')::integer, 1), line #> '{wh_dead_letters,0}' ? 'source_reason'
@@ -162,7 +156,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
 
     Raises:
         PermissionDenied: The user may not purge, which is also the permission to undo a deletion.
-        ValidationError: The file is not an archive, a newer release wrote it, or the key of an erasure is missing.
+        ValidationError: The file is not an archive, its format is unsupported, or the key of an erasure is missing.
             Nothing is restored.
     """
     actor = log.authorize(user, permissions.PURGE)
@@ -173,17 +167,20 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
         for _number, content in read_lines(file):
             line = content.decode()
             ((version, has_facts),) = fetch_all(_READ_VERSION_SQL, [line])
-            if not 1 <= version <= ARCHIVE_VERSION:
+            if version < ARCHIVE_VERSION:
                 message = (
-                    f"The archive has format version {version}, but this installation reads only versions 1 to"
-                    f" {ARCHIVE_VERSION}. Upgrade Deadletters to restore it."
+                    "The file is not an archive, or is older than Deadletters 0.1.0. Nothing was restored. Restore an"
+                    " older archive with commit 10e71619, and let its retention archive the letters again."
                 )
+                raise ValidationError(message, code="invalid_archive")
+            if version > ARCHIVE_VERSION:
+                message = f"The archive has the newer format version {version}. Upgrade Deadletters to restore it."
                 raise ValidationError(message, code="unknown_archive_version")
             if has_erasures and erased.was_erased(line):
                 counts["erased"] += 1
                 continue
-            columns = json.dumps(_describe_columns(version), default=str)
-            ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, columns])
+            defaults = json.dumps(_get_defaults(), default=str)
+            ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
             if letter_id and not has_facts:
                 legacy_facts.complete_letters(connection, letter_id)
             if letter_id:
@@ -199,19 +196,13 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     return counts
 
 
-def _describe_columns(version: int) -> dict[str, dict[str, Any]]:
-    """Return how the rows of an archive version map to the current tables. See `deadletters_restore_row`."""
-    tables = {}
-    for model in ARCHIVED_MODELS:
-        table = model._meta.db_table
-        renamed: dict[str, str | None] = {}
-        for later_version in range(ARCHIVE_VERSION, version, -1):  # Backwards, for columns renamed more than once.
-            changes = COLUMN_CHANGES[later_version].get(table, {})
-            renamed |= {old: new and renamed.get(new, new) for old, new in changes.items()}
-        defaults = {
+def _get_defaults() -> dict[str, dict[str, Any]]:
+    """Return the values that Django, rather than the database, gives to a new row, by table and column."""
+    return {
+        model._meta.db_table: {
             field.column: field.pre_save(model(), add=True)
             for field in model._meta.concrete_fields
             if (field.has_default() or field.blank) and not (field.has_db_default() or field.primary_key)
         }
-        tables[table] = {"renamed": renamed, "defaults": defaults}
-    return tables
+        for model in ARCHIVED_MODELS
+    }

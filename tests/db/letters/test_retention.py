@@ -247,7 +247,7 @@ def restore(version, user):
         return retention.restore_archive(file, user=user)
 
 
-@pytest.mark.parametrize("version", range(1, retention.ARCHIVE_VERSION + 1))
+@pytest.mark.parametrize("version", range(2, retention.ARCHIVE_VERSION + 1))
 def test_archive_of_every_version_is_restored(version, lead, sql):
     assert restore(version, lead) == {"restored": 1, "skipped": 0}
 
@@ -259,7 +259,7 @@ def test_archive_of_every_version_is_restored(version, lead, sql):
 
 @pytest.mark.parametrize("model", retention.ARCHIVED_MODELS)
 def test_renaming_or_removing_a_column_needs_a_new_archive_version(model):
-    """Otherwise the values of a renamed column would be lost. Add to COLUMN_CHANGES, and add a sample archive."""
+    """Otherwise the values of a renamed column would be lost. Convert older lines, and add a sample archive."""
     line = json.loads(gzip.decompress((ARCHIVES / f"version-{retention.ARCHIVE_VERSION}.jsonl.gz").read_bytes()))
 
     assert set(line[model._meta.db_table][0]) <= {field.column for field in model._meta.concrete_fields}
@@ -269,7 +269,7 @@ def test_renaming_or_removing_a_column_needs_a_new_archive_version(model):
 def test_column_added_after_archiving_gets_its_database_default(table, lead, sql):
     sql(f"ALTER TABLE {table} ADD tenant text NOT NULL DEFAULT 'none', ADD tags jsonb NOT NULL DEFAULT '[]'")
 
-    restore(1, lead)
+    restore(2, lead)
 
     assert sql(f"SELECT DISTINCT tenant, tags::text FROM {table}") == [{"tenant": "none", "tags": "[]"}]
 
@@ -281,28 +281,25 @@ def test_column_added_after_archiving_gets_its_django_default(lead, sql, monkeyp
     monkeypatch.setattr(Note, "priority", 7, raising=False)
     sql("ALTER TABLE deadletters_notes ADD priority integer NOT NULL")
 
-    restore(1, lead)
+    restore(2, lead)
 
     assert sql("SELECT priority FROM deadletters_notes") == [{"priority": 7}]
 
 
-def test_archive_follows_renamed_and_removed_columns(lead, sql, monkeypatch):
-    version = retention.ARCHIVE_VERSION
-    changes = {version + 1: {"owner": "assignee"}, version + 2: {"assignee": "user_name"}}
-    for number, renamed in changes.items():
-        monkeypatch.setitem(retention.COLUMN_CHANGES, number, {"wh_dead_letters": renamed})
-    monkeypatch.setattr(retention, "ARCHIVE_VERSION", version + 2)
-    sql("ALTER TABLE wh_dead_letters RENAME owner TO user_name")
-    sql("ALTER TABLE wh_dead_letters DROP operator_notes")
+@pytest.mark.parametrize("fields", [{}, {"version": 1}])
+def test_archive_older_than_the_baseline_names_the_commit_that_restores_it(lead, fields):
+    line = json.loads(gzip.decompress((ARCHIVES / "version-2.jsonl.gz").read_bytes()))
+    del line["version"]
 
-    restore(1, lead)
+    with pytest.raises(ValidationError, match="10e71619"):
+        retention.restore_archive(BytesIO(json.dumps(line | fields).encode()), user=lead)
 
-    assert sql("SELECT user_name FROM wh_dead_letters") == [{"user_name": "ann"}]
+    assert not DeadLetter.objects.exists()
 
 
 def test_archive_of_a_newer_version_restores_nothing(lead):
     newer = json.dumps({"version": retention.ARCHIVE_VERSION + 1}).encode()
-    content = (ARCHIVES / "version-1.jsonl.gz").read_bytes() + gzip.compress(newer)
+    content = (ARCHIVES / "version-2.jsonl.gz").read_bytes() + gzip.compress(newer)
 
     with pytest.raises(ValidationError) as raised:
         retention.restore_archive(BytesIO(content), user=lead)
