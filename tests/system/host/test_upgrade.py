@@ -1,12 +1,239 @@
-"""A database of an earlier version is upgraded, and Deadletters is removed without a trace."""
+"""A database of version 0.1.0 is upgraded, and Deadletters is removed without a trace."""
 
+from pathlib import Path
+
+import psycopg
 import pytest
+from kombu import Connection, Queue
 
-from tests.support.host_project import dump_schema, read_guide_block
+from deadletters.models import RecoveryStatus
+from tests.support.host_project import ROOT, create_database, dump_schema, get_conninfo, load_dump, read_guide_block
+from tests.support.workers import eventually
 
 pytestmark = pytest.mark.slow
 
 BEAT = 'INSTALLED_APPS += ["django_celery_beat"]'
+ONLY_OURS = ("--exclude-table=auth_*", "--exclude-table=django_*", "--exclude-table=knox_*")
+OLD_SETTINGS = """
+INSTALLED_APPS += ["django_celery_beat", "knox"]
+QUEUES |= {"DEAD_LETTER_STORE": "deadletters.letters.store.Store", "CLAIM_BATCH": 100, "ROUTES": {"billing": "inbox"}}
+DEADLETTERS["ERASURE_KEYS"] = ["k" * 16]
+DEADLETTERS["SUBJECT_RULES"] = [{"subject": "order", "id": "body.order"}]
+DEADLETTERS["CONNECTORS"]["celery"] = {
+    "BACKEND": "deadletters.connectors.celery.CeleryConnector",
+    "OPTIONS": {"broker_aliases": ["redis://broker:6379/0"]},
+}
+"""
+CONTENTS = (
+    "SELECT message_id, event_data, stream_id, position, dead_letter_id FROM wh_inbox",
+    "SELECT message_id, event_data, destination FROM wh_outbox",
+    "SELECT event_work_id, event_id FROM wh_perspective_events",
+    "SELECT dead_letter_id, envelope, error_text, recovery_status, operator_disposition FROM wh_dead_letters",
+    "SELECT run_id, state FROM deadletters_recovery_runs",
+    "SELECT item_id, state FROM deadletters_recovery_items",
+    "SELECT dead_letter_id, type, id FROM deadletters_subjects",
+    "SELECT subject_type, subject_id, lifted_at FROM deadletters_legal_holds",
+    "SELECT digest, key_id, finished_at FROM deadletters_erasures",
+    "SELECT id, text FROM deadletters_notes",
+    "SELECT id, action FROM deadletters_operator_actions",
+    "SELECT * FROM deadletters_group_totals",
+    "SELECT * FROM queues_source_counters()",
+    "SELECT fingerprint, sum(occurrence_count) FROM deadletters_group_hours WHERE occurrence_count <> 0 GROUP BY 1",
+    "SELECT hour, generation, sum(occurrence_count) FROM deadletters_hourly_totals GROUP BY 1, 2",
+)
+
+
+@pytest.fixture
+def old_host(new_host):
+    """A project with this version's code, and the database and settings of version 0.1.0."""
+    load_dump(new_host.database, Path(__file__).with_name("0.1.0.sql").read_text())
+    new_host.append("mysite/settings.py", OLD_SETTINGS)
+    return new_host
+
+
+def read_contents(host):
+    return [sorted(host.query(statement), key=str) for statement in CONTENTS]
+
+
+def upgrade_and_recover(host, source):
+    """Recover the only letter of a source, and return a function that reads its status."""
+    host.manage("migrate")
+    ((letter_id,),) = host.query("SELECT dead_letter_id FROM wh_dead_letters WHERE source_table = %s", [source])
+    host.manage("dead_letters", "recover", str(letter_id))
+    host.manage("queues", "drain", "outbox", "--until-empty")
+    return lambda: host.query("SELECT recovery_status FROM wh_dead_letters WHERE source_table = %s", [source])[0][0]
+
+
+def assert_same_schema(database, other):
+    """Compare after a restore, because PostgreSQL prints some restored constraints differently."""
+    dumps = []
+    for name in (database, other):
+        with create_database() as restored:
+            load_dump(restored, dump_schema(name, *ONLY_OURS))
+            dumps.append(dump_schema(restored).splitlines())
+    assert dumps[0] == dumps[1]
+
+
+def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered(old_host, migrated_database):
+    before = read_contents(old_host)
+    assert "queues.W010" in old_host.manage("check", "--database", "default").stderr
+
+    old_host.manage("migrate")
+
+    assert_same_schema(old_host.database, migrated_database)
+    assert all(before)
+    assert read_contents(old_host) == before
+    assert "queues.W010" not in old_host.manage("check", "--database", "default").stderr
+
+    old_host.query("CREATE TABLE handled (name text)")
+    old_host.append(
+        "shop/handlers.py",
+        """
+        from django.db import connection
+        from queues import handles, projects
+
+        @handles("shop.ChargeCard")
+        def charge(message):
+            connection.cursor().execute("INSERT INTO handled VALUES (%s)", [str(message.payload["order"])])
+
+        @projects("totals", "shop.OrderPlaced")
+        def total(message):
+            connection.cursor().execute("INSERT INTO handled VALUES ('event')")
+        """,
+    )
+    old_host.evaluate("""
+        from django.core.management import call_command
+        from deadletters.models import DeadLetter, RecoveryItem
+        from deadletters.tasks import dispatch_runs
+
+        in_run = RecoveryItem.objects.values("dead_letter_id")
+        for letter in DeadLetter.objects.filter(recovery_status=0, origin__isnull=True).exclude(pk__in=in_run):
+            call_command("dead_letters", "recover", str(letter.pk))
+        for _pass in range(5):
+            call_command("queues", "drain", "all", "--until-empty")
+            dispatch_runs.run()
+    """)
+
+    handled = sorted(name for (name,) in old_host.query("TABLE handled"))
+    assert handled == sorted([*map(str, range(4, 14)), "event", "event"])
+    assert old_host.query("SELECT state FROM deadletters_recovery_runs") == [("finished",)]
+    assert old_host.query("SELECT count(*) FROM wh_dead_letters WHERE recovery_status = 3") == [(9,)]
+
+
+def test_celery_task_of_the_baseline_is_recovered_by_a_worker(old_host):
+    old_host.append(
+        "shop/tasks.py",
+        """
+        from celery import shared_task
+
+        @shared_task
+        def ship(order):
+            assert order == 20
+        """,
+    )
+    read_status = upgrade_and_recover(old_host, "celery")
+
+    old_host.start("celery", "-A", "mysite", "worker", "--queues=celery", "--pool=solo")
+
+    eventually(lambda: read_status() == RecoveryStatus.RECOVERED, "the task is recovered")
+
+
+def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(old_host):
+    old_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.api.urls"))]')
+    read_status = upgrade_and_recover(old_host, "billing")
+
+    old_host.evaluate("""
+        from tests.support.protocol import RemoteWorker, acknowledgement, receipt
+
+        worker = RemoteWorker("billing")
+        (recovery,) = worker.claim()
+        worker.send(acknowledgement(recovery), receipt(recovery["token"]))
+    """)
+
+    assert read_status() == RecoveryStatus.RECOVERED
+
+
+def test_rabbitmq_letter_of_the_baseline_is_redelivered(old_host, rabbitmq_url):
+    options = {"url": rabbitmq_url, "queues": ["upgrade.dlq"]}
+    connector = {"BACKEND": "deadletters.connectors.rabbitmq.RabbitMQConnector", "OPTIONS": options}
+    old_host.append("mysite/settings.py", f"DEADLETTERS['CONNECTORS']['rabbitmq'] = {connector!r}")
+    with Connection(rabbitmq_url) as broker:
+        queue = Queue("upgrade.work", channel=broker.default_channel)
+        queue.declare()
+
+        read_status = upgrade_and_recover(old_host, "rabbitmq")
+
+        assert (queue.get(no_ack=True).payload, read_status()) == ({"order": 40}, RecoveryStatus.REDELIVERED)
+
+
+def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_work(old_host):
+    subjects = "SELECT dead_letter_id, type, id FROM deadletters_subjects"
+    before = set(old_host.query(subjects))
+    (held_id,) = [str(letter_id) for letter_id, subject_type, _id in before if subject_type == "customer"]
+    old_host.manage("migrate")
+
+    old_host.manage("dead_letters", "run-scheduled")
+    purge = old_host.manage("dead_letters", "purge", held_id, "--yes", "--comment=Old", check=False)
+    muted_types, statuses = old_host.evaluate("""
+        from django.utils import timezone
+        from deadletters.groups.queries.mutes import has_mute
+        from deadletters.models import DeadLetter, FailureGroup
+
+        client, groups = sign_in(), FailureGroup.objects.all()
+        result = (
+            [group.message_type for group in groups if has_mute(group, timezone.now())],
+            [client.get(row.get_absolute_url()).status_code for row in [*groups, *DeadLetter.objects.all()]],
+        )
+    """)
+
+    assert "legal hold" in purge.stdout + purge.stderr
+    assert set(old_host.query(subjects)) >= before
+    assert (muted_types, set(statuses)) == (["shop.OrderPlaced"], {200})
+
+
+def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_database):
+    *_, last_but_one, _last = sorted((ROOT / "deadletters/migrations").glob("0*.py"))
+    old_host.manage("migrate", "queues")
+    old_host.manage("migrate", "deadletters", last_but_one.stem)
+    old_host.query("ALTER TABLE deadletters_operator_actions DISABLE TRIGGER USER")
+    before = dump_schema(old_host.database), read_contents(old_host)
+    with psycopg.connect(get_conninfo(old_host.database)) as worker:
+        worker.execute("LOCK deadletters_operator_actions IN ROW EXCLUSIVE MODE")  # Blocks the repair of triggers.
+
+        result = old_host.manage("migrate", check=False)
+
+    assert result.returncode == 1
+    assert "pg_stat_activity" in result.stderr
+    assert "Traceback" not in result.stderr
+    assert (dump_schema(old_host.database), read_contents(old_host)) == before
+    old_host.manage("migrate")
+    assert_same_schema(old_host.database, migrated_database)
+
+
+def test_migrations_do_not_drop_the_hosts_objects(old_host):
+    old_host.query("CREATE VIEW report AS TABLE deadletters_failure_groups")
+    old_host.query("CREATE MATERIALIZED VIEW errors AS SELECT error_text FROM wh_dead_letters")
+    old_host.query("CREATE TABLE tickets (letter uuid REFERENCES wh_dead_letters)")
+    old_host.query("CREATE POLICY visible ON deadletters_failure_groups USING (muted_until_count IS NULL)")
+    old_host.query(
+        "CREATE FUNCTION total() RETURNS int RETURN (SELECT max(muted_until_count) FROM deadletters_failure_groups)"
+    )
+    old_host.query(
+        "CREATE TRIGGER quiet BEFORE UPDATE OF muted_until_count ON deadletters_failure_groups"
+        " FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
+    )
+
+    refusal = old_host.manage("migrate", check=False).stderr
+    assert all(name in refusal for name in ("view report", "policy visible", "function total", "trigger quiet"))
+    old_host.query("DROP VIEW report; DROP POLICY visible ON deadletters_failure_groups; DROP FUNCTION total")
+    old_host.query("DROP TRIGGER quiet ON deadletters_failure_groups")
+    old_host.manage("migrate")
+    refusal = old_host.manage("migrate", "deadletters", "zero", check=False).stderr
+
+    assert "materialized view errors" in refusal
+    assert "tickets_letter_fkey" in refusal
+    assert old_host.query("TABLE errors")
+    assert "queues.W010" not in old_host.manage("check", "--database", "default").stderr
 
 
 def test_removal_restores_the_schema_permissions_and_schedule(new_host):
@@ -45,3 +272,11 @@ def test_removal_restores_the_schema_permissions_and_schedule(new_host):
     new_host.query(read_guide_block("Drop the extension", "uninstall.md"))
 
     assert read_state() == before
+
+
+def test_database_of_the_baseline_can_be_removed_without_upgrading(old_host):
+    old_host.run_guide("Unapply the migrations", "uninstall.md")
+    old_host.query(read_guide_block("Drop the extension", "uninstall.md"))
+
+    assert "CREATE" not in dump_schema(old_host.database, *ONLY_OURS)
+    assert old_host.query("TABLE auth_group") == old_host.query("TABLE django_celery_beat_periodictask") == []
