@@ -13,6 +13,7 @@ from django.db import DEFAULT_DB_ALIAS, router, transaction
 
 from deadletters.core.permissions import GROUPS, VIEW
 from deadletters.policies.defaults import DEFAULT_POLICIES
+from deadletters.subjects.rules import record_settings
 from queues.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")
@@ -43,6 +44,7 @@ def after_migrate(app_config: AppConfig, using: str, apps: Apps = global_apps, *
     has_letters = is_migrated("deadletters", using)
     if has_letters:
         create_default_policies(using, apps)
+        record_settings()
     # A router may keep the groups in another database. They are then created when that database is migrated.
     if using == router.db_for_write(Group) and (has_letters or using != DEFAULT_DB_ALIAS) and has_table("auth.Group"):
         create_auth_groups(app_config, using)

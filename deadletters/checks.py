@@ -11,7 +11,7 @@ from django.contrib.auth import get_user_model
 from django.contrib.staticfiles.storage import staticfiles_storage
 from django.core import checks
 from django.core.checks import CheckMessage, register
-from django.core.exceptions import ImproperlyConfigured
+from django.core.exceptions import ImproperlyConfigured, ValidationError
 from django.template import TemplateDoesNotExist, engines
 from django.template.backends.django import DjangoTemplates
 from django.urls import NoReverseMatch, reverse
@@ -22,6 +22,7 @@ from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import links
 from deadletters.payloads.decoders import check_decoders
+from deadletters.subjects.rules import list_configured_rules
 from deadletters.web.common.http import get_login_url
 from deadletters.web.common.routing import has_middleware, is_reachable, resolve_path
 
@@ -46,6 +47,18 @@ def check_settings(**_: Any) -> list[CheckMessage]:
     get_connectors()
     check_decoders()
     return []
+
+
+@register()
+def check_subject_rules(**_: Any) -> list[CheckMessage]:
+    """Validate the rules in the settings like those that users create."""
+    messages: list[CheckMessage] = []
+    for index, rule in enumerate(list_configured_rules()):
+        try:
+            rule.clean_fields()
+        except ValidationError as error:
+            messages.append(checks.Warning(f"SUBJECT_RULES[{index}]: {error.messages[0]}", id="deadletters.W007"))
+    return messages
 
 
 @register()

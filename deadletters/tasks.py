@@ -1,5 +1,6 @@
 """Periodic work and Celery tasks. All state is in the database, so each is safe to repeat or interrupt."""
 
+import time
 from functools import partial
 
 from celery import Task
@@ -30,20 +31,20 @@ from deadletters.models import (
     RunState,
     SourceWorker,
     SubjectDelta,
-    SubjectScan,
 )
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
-from deadletters.subjects import rules as subject_rules
-from queues import periodic, schedule, wakeups
+from deadletters.subjects import scan
+from queues import periodic, polling, schedule, wakeups
 from queues.conf import conf
 from queues.models import ServiceInstance
 from queues.tasks import poll_and_wait, poll_or_merge, queues_task
 
 INDEX_SECONDS = 3
 """Indexing time per run. It is below the default poll interval, so that a rebuild leaves time for other work."""
-SCAN_SECONDS = 1
-"""Time per run for applying changed subject rules. It leaves most of a poll interval to the drainers."""
+SCAN_SECONDS = 3
+SCAN_STEP_SECONDS = 0.25
+"""After each step of this length, the scan for subjects gives way to any messages that are due."""
 SPOOL_INTERVAL_SECONDS = 45
 """Workers import their own spool at once. The periodic import only finds what a stopped worker has left."""
 
@@ -58,6 +59,7 @@ def list_work() -> list[periodic.Work]:
     """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
     return [
         *_list_imports(),
+        Work(name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True),
         Work(name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True),
         Work(
             name=APPLY_CHANGES,
@@ -72,12 +74,6 @@ def list_work() -> list[periodic.Work]:
         Work(name="apply retention", function=apply_retention),
         Work(name="check alerts", function=check_alerts, seconds=30),
         Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
-        Work(
-            name="apply subject rules",
-            function=apply_subject_rules,
-            is_needed=lambda: Q(Exists(SubjectScan.objects.all())),
-            only_if_needed=True,
-        ),
         Work(name="clean up letters", function=cleanup, seconds=300),
     ]
 
@@ -138,9 +134,13 @@ def update_index() -> None:
     search.update_index(INDEX_SECONDS)
 
 
-def apply_subject_rules() -> None:
-    """Apply changed subject rules to some of the existing letters. The next tick continues."""
-    subject_rules.continue_scan(SCAN_SECONDS)
+def apply_subject_rules() -> bool:
+    """Apply the subject rules to unseen letters for a few seconds. Return True to continue at once."""
+    deadline = time.monotonic() + SCAN_SECONDS
+    while scan.continue_scan(SCAN_STEP_SECONDS) and not polling.find_due_sources():
+        if time.monotonic() >= deadline:
+            return True
+    return False
 
 
 def apply_changes() -> bool:

@@ -4,6 +4,7 @@ When a message of a subscribed type is dead-lettered, the same transaction adds 
 A drainer then calls the hook like any other handler.
 """
 
+from dataclasses import replace
 from uuid import UUID
 
 from queues import wakeups
@@ -32,6 +33,9 @@ def parse_dead_letter(message: Message) -> DeadLetter:
     # The body is loaded in advance, because an async hook cannot query the database from a property.
     store = dead_letter_store()
     body = store.read(letter.id) if store else None
+    if body and letter.failure:
+        subjects = tuple(dict.fromkeys(letter.failure.subjects + body.subjects))
+        return replace(letter, failure=replace(letter.failure, subjects=subjects))
     return letter
 
 

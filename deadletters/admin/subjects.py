@@ -10,7 +10,6 @@ from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
 from deadletters.models import SubjectRule
 from deadletters.subjects.fields import preview_rule
-from deadletters.subjects.rules import restart_scan
 
 PREVIEW = "_preview"
 """Name of the "Preview" submit button."""
@@ -45,7 +44,3 @@ class SubjectRuleAdmin(AuditedAdmin):
 
     def get_sources(self, obj: SubjectRule) -> list[str] | None:
         return obj.sources
-
-    def apply_side_effects(self, before: SubjectRule | None, after: SubjectRule | None) -> Mapping[str, Any]:
-        restart_scan()
-        return {}

@@ -1,7 +1,7 @@
 """Erase what other tables have copied from a subject's letters.
 
 Each `erase_` method takes one batch of rows, and returns the number that it changed. Rows that belong to a letter which
-stays, to a legal hold or to another team's source are left alone. The erasure's last steps find and report them.
+stays, or to a legal hold, are left alone. The erasure's last steps find and report them.
 """
 
 import json
@@ -17,7 +17,6 @@ from django.db.models.functions import Cast
 
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
-from deadletters.core.rights import AllowedSources
 from deadletters.erasure.mentions import Mentions, join_columns
 from deadletters.groups import regrouping, rollup
 from deadletters.models import (
@@ -42,7 +41,7 @@ from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.run_reasons import StopReason
 from deadletters.recovery import store
 from deadletters.reports.export_letters import NOTE
-from deadletters.subjects.holds import IS_LEGALLY_HELD
+from deadletters.subjects.holds import IS_PROTECTED
 from deadletters.subjects.queries import get_subject_key
 from queues.core.json_text import dump_json
 from queues.core.sources import BROKER, INBOX
@@ -57,11 +56,10 @@ _STRUCTURAL_KEY = re.compile(r"(.*_)?(id|ids|at)|by|state|kind|outcome")
 
 
 class Copies:
-    """The copies of one subject's data, as far as a user with permission for `sources` may erase them."""
+    """The copies of one subject's data."""
 
-    def __init__(self, mentions: Mentions, sources: AllowedSources) -> None:
+    def __init__(self, mentions: Mentions) -> None:
         self.mentions = mentions
-        self.sources = sources
         # The subject itself, if letters of it stay, and the subjects of other types that have the same ID.
         self.namesakes = DeadLetterSubject.objects.filter(id__iexact=mentions.id)
 
@@ -118,16 +116,14 @@ class Copies:
         return count
 
     def erase_notes(self, notes: QuerySet[Note]) -> int:
-        held_links = DeadLetterSubject.objects.filter(IS_LEGALLY_HELD, subject_key=OuterRef("subject_key"))
+        held_links = DeadLetterSubject.objects.filter(IS_PROTECTED, subject_key=OuterRef("subject_key"))
         notes = (
-            notes.exclude(IS_LEGALLY_HELD)
+            notes.exclude(IS_PROTECTED)
             .exclude(_is_group_held("group"))
             .exclude(Exists(held_links))
             .exclude(Exists(self.namesakes.filter(dead_letter=OuterRef("dead_letter"))))
             .exclude(Exists(self.namesakes.filter(subject_key=OuterRef("subject_key"))))
         )
-        if not self.sources.is_all:
-            notes = notes.filter(Q(dead_letter=None) | Q(dead_letter__source_table__in=self.sources.as_list()))
         return self.erase_text(notes, "text")
 
     def erase_runs(self, runs: QuerySet[RecoveryRun]) -> int:
@@ -135,8 +131,6 @@ class Copies:
         count = 0
         text_fields = ("reason", "stop_params", "warnings")
         for run in self.find(runs, "scope", "scope_label", "patch", *text_fields):
-            if not (run.has_ended or self.sources.covers(run.sources)):
-                continue
             values = {name: self.mentions.redact(getattr(run, name)) for name in text_fields}
             terms = run.scope.get("filter")
             is_named = isinstance(terms, dict) and self.mentions.are_in_filter(terms)
@@ -181,7 +175,7 @@ class Copies:
         return count
 
     def erase_audit_texts(self, texts: QuerySet[AuditText]) -> int:
-        held_entries = OperatorAction.objects.filter(IS_LEGALLY_HELD, text=OuterRef("pk"))
+        held_entries = OperatorAction.objects.filter(IS_PROTECTED, text=OuterRef("pk"))
         return self.erase_text(texts.exclude(Exists(held_entries)), "before", "after", "reason")
 
     def erase_connector_states(self, states: QuerySet[ConnectorState]) -> int:
@@ -195,8 +189,6 @@ class Copies:
         letters = DeadLetter.objects.filter(source_id=OuterRef("message_id"))
         versions = DeadLetterPayload.objects.filter(message_id=OuterRef("message_id"))
         entries = entries.filter(~Exists(letters), ~Exists(versions)).alias(types=get_subject_types(self.mentions.id))
-        if not self.sources.is_all:
-            entries = entries.filter(source__in=self.sources.as_list())
         count = entries.filter(types__contains=[self.mentions.type]).update(failure_message=None, failure_detail=None)
         entries = entries.filter(types=[])  # The others belong to another type of subject.
         ids = [entry.pk for entry in self.find(entries, "failure_detail")]

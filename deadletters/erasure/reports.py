@@ -1,6 +1,5 @@
 """What an erasure will do or has done, and what it has kept. A report never contains the subject's ID."""
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -10,13 +9,16 @@ from django.db.models import Case, Count, Exists, Func, OuterRef, Q, QuerySet, V
 from django.db.models.functions import Left
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.core.rights import AllowedSources
+from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.steps import LETTER_TABLES, MAX_LISTED_LETTERS, list_searched_models
-from deadletters.models import DeadLetter, Erasure, LegalHold, OperatorAction, RecoveryStatus
+from deadletters.models import DeadLetter, DeadLetterSubject, Erasure, LegalHold, OperatorAction, RecoveryStatus
 from deadletters.models.activity import NAME_PREFIX
 from deadletters.reports.shapes import Choice, Dict, Id, Integer, List, Nested, Shape, Text
-from deadletters.subjects.holds import IS_LEGALLY_HELD
+from deadletters.subjects.holds import IS_LEGALLY_HELD, IS_POSSIBLY_HELD
+from queues.masking.text import mask_subject, mask_text
 from queues.models import Stream, StreamBlock
+
+MAX_OTHER_SUBJECTS = 20
 
 COPY_LABELS = {
     "groups": _("Group samples"),
@@ -35,9 +37,9 @@ COPY_LABELS = {
 }
 
 KEPT_LETTERS = {
-    "not_permitted": _("Letters of sources that your permission does not cover. Ask a user who may purge them."),
     "recovering": _("Letters that are being recovered. Erase again when the recovery has ended."),
     "legal_hold": _("Letters under a legal hold. Erase again when the hold has been lifted."),
+    "rules_pending": _("Letters that a legal hold may cover. Erase again when their subjects and groups are known."),
     "blocks_stream": _("Letters that block a stream. Erase again and choose to unblock the streams."),
     "purgeable": _("Letters that arrived or became erasable during the erasure. Erase again."),
 }
@@ -70,7 +72,7 @@ KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
     ),
 }
 """Why rows of these tables still mention the ID. Those of any other table are reported as `OTHER_ROWS`."""
-OTHER_ROWS = _("Rows in “%(table)s” that belong to a kept letter, a legal hold, another subject or another team.")
+OTHER_ROWS = _("Rows in “%(table)s” that belong to a kept letter, a legal hold or another subject.")
 NOT_SEARCHED = _(
     "Other letters, queued messages, events and audit entries may mention the ID. They were not searched, because that"
     " needs the reveal permission for every source."
@@ -92,6 +94,7 @@ _KEPT = Shape(
     letters=List(Id(), help_text="The first few of the letters."),
     explanation=Text("reason"),
 )
+_OTHER_SUBJECT = Shape("OtherSubject", type=Text(), id=Text(), letters=Integer())
 ERASURE = Shape(
     "Erasure",
     state=Choice(["preview", "running", "finished"]),
@@ -99,6 +102,7 @@ ERASURE = Shape(
     remaining_letters=Integer(help_text="The subject's letters that will be kept, or are still stored."),
     copies=Dict(Integer(), help_text="The erased copies. Empty without the reveal permission."),
     kept=List(Nested(_KEPT), help_text="Empty while the erasure is running."),
+    other_subjects=List(Nested(_OTHER_SUBJECT), help_text="In a preview, up to 20 subjects that lose the letters too."),
 )
 
 
@@ -122,6 +126,7 @@ class ErasureReport:
     remaining_letters: int
     copies: Mapping[str, int] = field(default_factory=dict)
     kept: Sequence[Kept] = ()
+    other_subjects: Sequence[Mapping[str, Any]] = ()
 
     @property
     def labelled_copies(self) -> list[tuple[Any, int]]:
@@ -131,30 +136,38 @@ class ErasureReport:
         return ERASURE.serialize(self)
 
 
-def list_kept_letters(
-    querysets: Sequence[QuerySet[DeadLetter]], sources: AllowedSources, *, unblock_streams: bool
-) -> list[Kept]:
-    """Group letters by the reason why `purge_letters` would skip them. The code of the others is "purgeable"."""
-    rules = [] if sources.is_all else [When(~sources.as_filter(), then=Value("not_permitted"))]
-    rules.append(When(recovery_status=RecoveryStatus.RECOVERING, then=Value("recovering")))
+def classify(letters: QuerySet[DeadLetter], *, unblock_streams: bool) -> QuerySet[Any]:
+    """Annotate letters with the `code` of the reason why `purge_letters` would skip them, or with "purgeable"."""
+    rules = [When(recovery_status=RecoveryStatus.RECOVERING, then=Value("recovering"))]
     if LegalHold.objects.filter(lifted_at=None).exists():
         rules.append(When(IS_LEGALLY_HELD, then=Value("legal_hold")))
+        rules.append(When(IS_POSSIBLY_HELD, then=Value("rules_pending")))
     if not unblock_streams:
         blocks = Q(Exists(StreamBlock.objects.filter(pk=OuterRef("pk"))))
         blocks |= Q(pk__in=Stream.objects.filter(held_by__isnull=False).values("held_by"))
         rules.append(When(blocks, then=Value("blocks_stream")))
+    return letters.annotate(code=Case(*rules, default=Value("purgeable")))
 
+
+def list_kept_letters(letters: QuerySet[Any]) -> list[Kept]:
+    """Group the result of `classify` by its code."""
     first_ids = Func(ArrayAgg("pk"), template=f"(%(expressions)s)[1:{MAX_LISTED_LETTERS}]")
-    counts, ids = defaultdict[str, int](int), defaultdict[str, list[str]](list)
-    for letters in (queryset.annotate(code=Case(*rules, default=Value("purgeable"))) for queryset in querysets):
-        for code, count, letter_ids in letters.order_by().values_list("code").annotate(Count("pk"), ids=first_ids):
-            counts[code] += count
-            ids[code] += map(str, letter_ids)
     tables = (*LETTER_TABLES, *KEPT_ROWS["subjects"][1])
     return [
-        Kept(code=code, reason=str(reason), count=counts[code], tables=tables, letters=ids[code][:MAX_LISTED_LETTERS])
-        for code, reason in KEPT_LETTERS.items()
-        if code in counts
+        Kept(code=code, reason=str(KEPT_LETTERS[code]), count=count, tables=tables, letters=list(map(str, ids)))
+        for code, count, ids in letters.values_list("code").annotate(Count("pk"), ids=first_ids).order_by("code")
+    ]
+
+
+def list_other_subjects(letters: QuerySet[Any], mentions: Mentions) -> list[dict[str, Any]]:
+    """Return the other subjects that can lose letters, from the result of `classify`. The same type comes first."""
+    erasable = letters.exclude(code__in=["recovering", "legal_hold"])
+    links = DeadLetterSubject.objects.filter(dead_letter__in=erasable.values("pk"))
+    counts = links.exclude(type=mentions.type, id=mentions.id).values_list("type", "id").annotate(n=Count("*"))
+    counts = counts.order_by(Case(When(type=mentions.type, then=0), default=1), "-n", "type")
+    return [
+        {"type": mask_text(subject_type), "id": mentions.redact(mask_subject(subject_type, subject_id)), "letters": n}
+        for subject_type, subject_id, n in counts[:MAX_OTHER_SUBJECTS]
     ]
 
 

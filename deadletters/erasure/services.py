@@ -1,7 +1,7 @@
 """Preview and perform the erasure of a subject, for the subject's page, the API and the command line.
 
 Both services raise:
-    PermissionDenied: The user may not purge any of the subject's letters, or the ID is masked and they may not reveal.
+    PermissionDenied: The user may not purge in every source, or the ID is masked and they may not reveal.
     ValidationError: The subject is invalid, or is under a legal hold (code "legal_hold"). An erasure also does not
         start while subject rules of its type are still being applied (code "rules_pending").
 """
@@ -14,7 +14,6 @@ from typing import Any
 
 from django.core.exceptions import ValidationError
 from django.db import OperationalError, connection, transaction
-from django.db.models import Max
 from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 from psycopg.errors import DeadlockDetected
@@ -29,16 +28,19 @@ from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.erasure import reports
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.reports import ErasureReport, Kept
-from deadletters.erasure.steps import Step, Steps, filter_former_letters, select_letters
+from deadletters.erasure.steps import Step, Steps, select_letters
 from deadletters.letters.services.changes import clean_reason
-from deadletters.models import DeadLetter, Erasure, LegalHold, Occurrence
-from deadletters.subjects import erased
-from deadletters.subjects import rules as subject_rules
+from deadletters.models import Erasure, LegalHold
+from deadletters.subjects import erased, scan
+from deadletters.subjects.finding import find_subjects
+from deadletters.subjects.rules import load_rules, record_settings
 from queues.masking.text import mask_subject
 
 CONFLICTS = ("legal_hold", "more_letters", "rules_pending")
 """The codes of the validation errors that blame the subject's state rather than the request."""
 MAX_LENGTH = 1_000
+MAX_UNSEEN = 1_000
+"""An erasure applies the subject rules to this many letters itself, instead of waiting for the scan."""
 REQUEST_SECONDS = 3
 """How long one call starts new batches. A web request holds their locks until it ends."""
 RESUME_WITHIN = timedelta(minutes=10)
@@ -49,30 +51,20 @@ def preview_erasure(*, user: Any, subject_type: str, subject_id: str, unblock_st
     """Count the letters that an erasure would delete and keep. Nothing is changed."""
     _authorize(user, subject_type, subject_id)
     _refuse_if_held(subject_type, subject_id)
-    querysets, notices = [select_letters(subject_type, subject_id)], []
-    try:
-        with statement_timeout(conf().section_timeout_seconds):
-            former = filter_former_letters(DeadLetter.objects.all(), subject_type, subject_id)
-            querysets.append(DeadLetter.objects.filter(pk__in=list(former.values_list("pk", flat=True))))
-    except OperationalError as error:
-        if not is_timeout(error):
-            raise
-        reason = _("Letters that had the subject only in an earlier failure are erased too, but were not counted.")
-        notices.append(Kept(code="not_counted", reason=reason))
-
-    sources = get_allowed_sources(user, permissions.PURGE)
-    groups = reports.list_kept_letters(querysets, sources, unblock_streams=unblock_streams)
+    letters = reports.classify(select_letters(subject_type, subject_id), unblock_streams=unblock_streams)
+    mentions = Mentions(subject_type, subject_id)
+    groups = reports.list_kept_letters(letters)
     kept = [group for group in groups if group.code != "purgeable"]
     reason = _("Queued messages, events, older audit entries and other letters that mention the ID.")
-    notices.append(Kept(code="mentions", reason=reason))
     return ErasureReport(
         state="preview",
+        other_subjects=reports.list_other_subjects(letters, mentions),
         letters=sum(group.count or 0 for group in groups if group.code == "purgeable"),
         remaining_letters=sum(group.count or 0 for group in kept),
         kept=[
             *kept,
-            *notices,
-            *reports.list_unreachable(is_distinctive=Mentions(subject_type, subject_id).is_distinctive),
+            Kept(code="mentions", reason=reason),
+            *reports.list_unreachable(is_distinctive=mentions.is_distinctive),
         ],
     )
 
@@ -93,7 +85,7 @@ def erase_subject(
     Each batch is atomic, and includes its audit entries and the progress.
 
     Args:
-        user: Needs the purge permission. Only the letters of their sources are erased.
+        user: Needs the purge permission for every source.
         subject_type: The subject's type.
         subject_id: The subject's ID, exactly as it is stored.
         reason: A required comment. The ID is removed from it.
@@ -109,15 +101,10 @@ def erase_subject(
     with statement_timeout(conf().page_timeout_seconds):
         erasure = None if restart else _find_running(user, actor, mentions)
         if erasure is None:
-            erased.lock_erasures(is_restoring=False)
-            last_occurrence_id = Occurrence.objects.aggregate(last=Max("pk", default=0))["last"]
-            may_be_held = subject_rules.select_rules_that_may_hold().exists()
-            # Once the erasure exists, no rule gives its subject to these letters, so it could never find them.
-            if may_be_held or not subject_rules.catch_up(subject_type, REQUEST_SECONDS):
-                problem = _("cannot be erased yet, because subject rules are still being applied. Try again later")
-                raise field_error("subject", problem, code="rules_pending")
+            erased.lock_erasures(is_shared=False)
+            _apply_rules(subject_type)
             _check_preview(user, mentions, count, unblock_streams=unblock_streams)
-            erasure = _start(user, actor, mentions, reason, last_occurrence_id)
+            erasure = _start(user, actor, mentions, reason)
 
     steps = Steps(erasure, mentions, user=user, reason=reason, unblock_streams=unblock_streams)
     while True:
@@ -125,7 +112,7 @@ def erase_subject(
             # A concurrent call waits here, and then continues with the next batch.
             erasure.refresh_from_db(from_queryset=Erasure.objects.select_for_update())
             if erasure.finished_at:  # That call has finished it.
-                return _build_result(erasure, mentions, user, unblock_streams=unblock_streams)
+                return _build_result(erasure, mentions, unblock_streams=unblock_streams)
             with connection.cursor() as cursor:
                 cursor.execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")  # No hold is placed meanwhile.
             _refuse_if_held(subject_type, subject_id)
@@ -134,7 +121,7 @@ def erase_subject(
             erasure.advanced_at = Now()
             erasure.save()
             if erasure.finished_at:
-                report = _build_result(erasure, mentions, user, unblock_streams=unblock_streams)
+                report = _build_result(erasure, mentions, unblock_streams=unblock_streams)
                 after = {"erasure": erasure.pk, "letters": report.letters, "kept_letters": report.remaining_letters}
                 log.record(actor=actor, action="erase_finish", after=after, reason=reason)
                 return report
@@ -144,14 +131,26 @@ def erase_subject(
 
 
 def _authorize(user: Any, subject_type: str, subject_id: str) -> log.Actor:
-    log.authorize_ignoring_limits(user, permissions.PURGE)
+    actor = log.authorize(user, permissions.PURGE)
     if not all(
         is_storable_text(part) and part.strip() and len(part) <= MAX_LENGTH for part in (subject_type, subject_id)
     ):
         raise field_error("subject", _("needs a type and an ID, each of at most 1,000 characters"))
     if mask_subject(subject_type, subject_id) != subject_id:  # Any count would confirm a guess at the ID.
         log.authorize(user, permissions.REVEAL)
-    return log.authorize_selection(user, permissions.PURGE, select_letters(subject_type, subject_id))
+    return actor
+
+
+def _apply_rules(subject_type: str) -> None:
+    """Let the rules see every letter. Once the erasure exists, they no longer give its subject to earlier letters."""
+    record_settings()
+    rules, version = load_rules()
+    if any(rule.subject_type == subject_type for rule in rules):
+        unseen = scan.list_unseen(version, MAX_UNSEEN)
+        scan.save_findings(find_subjects(unseen, rules, seconds=REQUEST_SECONDS), version)
+        if scan.list_unseen(version, 1):
+            problem = _("cannot be erased yet, because subject rules are still being applied. Try again later")
+            raise field_error("subject", problem, code="rules_pending")
 
 
 def _refuse_if_held(subject_type: str, subject_id: str) -> None:
@@ -167,7 +166,7 @@ def _identify(user: Any, actor: log.Actor, mentions: Mentions) -> dict[str, Any]
     return {
         "digest": erased.get_digests(mentions.type, mentions.id)[0],
         "actor_id": actor.id,
-        "sources": get_allowed_sources(user, permissions.PURGE).as_list(),
+        "sources": None,
         "can_reveal": get_allowed_sources(user, permissions.REVEAL).is_all,
     }
 
@@ -188,11 +187,10 @@ def _check_preview(user: Any, mentions: Mentions, count: int | None, *, unblock_
         raise ValidationError({"count": ValidationError(message % {"count": f"{letters:,}"}, code="more_letters")})
 
 
-def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str, last_occurrence_id: int) -> Erasure:
+def _start(user: Any, actor: log.Actor, mentions: Mentions, reason: str) -> Erasure:
     erasure = Erasure.objects.create(
         **_identify(user, actor, mentions),
         key_id=erased.get_key_id(erased.get_keys()[0]),
-        last_occurrence_id=last_occurrence_id,
     )
     after = {"erasure": erasure.pk, "subject_type": mentions.redact_comment(mentions.type)[:200]}
     log.record(actor=actor, action="erase_start", after=after, reason=reason)
@@ -208,7 +206,7 @@ def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
     if not remaining:  # The erasure is new, or its step no longer applies.
         remaining, erasure.position, erasure.mentions = list(steps), None, {}
     for step, next_step in zip_longest(remaining, remaining[1:]):
-        before = deepcopy((erasure.erased, erasure.mentions, erasure.kept_letter_ids))
+        before = deepcopy((erasure.erased, erasure.mentions))
         erasure.step, size = step.name, erasure.batch_size or step.batch_size
         try:
             with transaction.atomic():
@@ -216,7 +214,7 @@ def _advance(erasure: Erasure, steps: Steps, deadline: float) -> bool:
         except OperationalError as error:
             if size == 1 or not (is_timeout(error) or isinstance(error.__cause__, DeadlockDetected)):
                 raise
-            erasure.erased, erasure.mentions, erasure.kept_letter_ids = before
+            erasure.erased, erasure.mentions = before
             erasure.batch_size = max(size // 10, 1)
             return False
         if erasure.position is not None:
@@ -237,12 +235,10 @@ def _process_batch(step: Step, steps: Steps, position: str | None, size: int) ->
     return None if last is None else str(last)
 
 
-def _build_result(erasure: Erasure, mentions: Mentions, user: Any, *, unblock_streams: bool) -> ErasureReport:
+def _build_result(erasure: Erasure, mentions: Mentions, *, unblock_streams: bool) -> ErasureReport:
     """Report the letters that are stored now, whatever the steps have seen."""
     letters = select_letters(mentions.type, mentions.id)
-    former = DeadLetter.objects.filter(pk__in=erasure.kept_letter_ids).exclude(pk__in=letters)
-    sources = get_allowed_sources(user, permissions.PURGE)
-    kept = reports.list_kept_letters([letters, former], sources, unblock_streams=unblock_streams)
+    kept = reports.list_kept_letters(reports.classify(letters, unblock_streams=unblock_streams))
     copies = dict(erasure.erased)
     return ErasureReport(
         state="finished",

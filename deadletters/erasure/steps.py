@@ -13,10 +13,8 @@ from django.db.models import Exists, Model, OuterRef, QuerySet
 from django.db.models.functions import Left
 
 from deadletters.conf import conf
-from deadletters.core import permissions
-from deadletters.core.rights import get_allowed_sources
 from deadletters.core.timeouts import statement_timeout
-from deadletters.erasure.copies import Copies, filter_by_group, get_subject_types, list_messages
+from deadletters.erasure.copies import Copies, filter_by_group, list_messages
 from deadletters.erasure.mentions import Mentions, join_columns, list_text_fields
 from deadletters.letters.services.purge import purge_letters
 from deadletters.models import (
@@ -30,7 +28,6 @@ from deadletters.models import (
     IdempotencyKey,
     LegalHold,
     Note,
-    Occurrence,
     RecoveryItem,
     RecoveryRun,
     SavedView,
@@ -77,17 +74,8 @@ class Step:
 
 
 def select_letters(subject_type: str, subject_id: str) -> QuerySet[DeadLetter]:
-    """Return the letters that have the subject now."""
+    """Return the letters that have the subject."""
     return DeadLetter.objects.filter(pk__in=_select_links(subject_type, subject_id).values("dead_letter"))
-
-
-def filter_former_letters(letters: QuerySet[DeadLetter], subject_type: str, subject_id: str) -> QuerySet[DeadLetter]:
-    """Keep the letters that had the subject only in an earlier failure. No index finds them."""
-    occurrences: QuerySet[Any] = Occurrence.objects.filter(dead_letter=OuterRef("pk"))
-    occurrences = occurrences.alias(types=get_subject_types(subject_id))
-    links = _select_links(subject_type, subject_id).filter(dead_letter=OuterRef("pk"))
-    had_subject = Exists(occurrences.filter(types__contains=[subject_type]))
-    return letters.filter(had_subject, ~Exists(links), occurrence_count__gt=1)
 
 
 def _select_links(subject_type: str, subject_id: str) -> QuerySet[DeadLetterSubject]:
@@ -109,54 +97,35 @@ class Steps:
     def __init__(self, erasure: Erasure, mentions: Mentions, *, user: Any, reason: str, unblock_streams: bool) -> None:
         self.erasure = erasure
         self.mentions = mentions
-        self.sources = get_allowed_sources(user, permissions.PURGE)
         self.links = _select_links(mentions.type, mentions.id)
-        self.copies = Copies(Mentions(mentions.type, mentions.id, _list_similar_ids(mentions)), self.sources)
+        self.copies = Copies(Mentions(mentions.type, mentions.id, _list_similar_ids(mentions)))
         self.purge_letters = partial(purge_letters, user=user, reason=reason, unblock_streams=unblock_streams)
 
     def __iter__(self) -> Iterator[Step]:
         copies, models = self.copies, list_searched_models()
         yield Step("letters", self.links, self.purge_linked, PURGE_BATCH_SIZE)
-        yield Step("former_letters", DeadLetter.objects.all(), self.purge_former)
         yield Step("subject", Erasure.objects.filter(pk=self.erasure.pk), self.erase_subject)
-        if self.may_erase_shared():
-            yield Step("groups", FailureGroup.objects.all(), copies.erase_groups, PURGE_BATCH_SIZE)
-            yield Step("merged_groups", GroupAlias.objects.all(), copies.erase_merged_groups)
-            yield Step("notes", Note.objects.all(), copies.erase_notes)
-            yield Step("runs", RecoveryRun.objects.all(), copies.erase_runs)
-            yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
-            yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)
-            yield Step("delivery_log", DeliveryLogEntry.objects.all(), copies.erase_delivery_log)
-            yield Step("queued_alerts", OutboxMessage.objects.all(), copies.erase_queued_alerts)
-            yield Step("failed_alerts", DeadLetter.objects.all(), self.purge_alerts)
-            yield Step("api_responses", IdempotencyKey.objects.all(), copies.erase_responses)
-            yield Step("audit_texts", AuditText.objects.all(), copies.erase_audit_texts)
-            yield Step("connectors", ConnectorState.objects.all(), copies.erase_connector_states)
-            for model in (model for model in models if model._meta.label in FREE_TEXT):
-                fields = FREE_TEXT[model._meta.label]
-                yield Step(model._meta.db_table, model._base_manager.all(), partial(self.erase_text, fields))
+        yield Step("groups", FailureGroup.objects.all(), copies.erase_groups, PURGE_BATCH_SIZE)
+        yield Step("merged_groups", GroupAlias.objects.all(), copies.erase_merged_groups)
+        yield Step("notes", Note.objects.all(), copies.erase_notes)
+        yield Step("runs", RecoveryRun.objects.all(), copies.erase_runs)
+        yield Step("saved_views", SavedView.objects.all(), copies.erase_saved_views)
+        yield Step("lifted_holds", LegalHold.objects.all(), copies.erase_lifted_holds)
+        yield Step("delivery_log", DeliveryLogEntry.objects.all(), copies.erase_delivery_log)
+        yield Step("queued_alerts", OutboxMessage.objects.all(), copies.erase_queued_alerts)
+        yield Step("failed_alerts", DeadLetter.objects.all(), self.purge_alerts)
+        yield Step("api_responses", IdempotencyKey.objects.all(), copies.erase_responses)
+        yield Step("audit_texts", AuditText.objects.all(), copies.erase_audit_texts)
+        yield Step("connectors", ConnectorState.objects.all(), copies.erase_connector_states)
+        for model in (model for model in models if model._meta.label in FREE_TEXT):
+            fields = FREE_TEXT[model._meta.label]
+            yield Step(model._meta.db_table, model._base_manager.all(), partial(self.erase_text, fields))
         if self.erasure.can_reveal:  # The search reads unmasked values, so it could confirm a guess at one.
             for model in models:
                 yield Step(f"search {model._meta.db_table}", model._base_manager.all(), self.count_mentions)
 
-    def may_erase_shared(self) -> bool:
-        """Return True unless the user is limited to some sources, and the subject is not theirs alone."""
-        if self.sources.is_all:
-            return True
-        others = select_letters(self.mentions.type, self.mentions.id).exclude(self.sources.as_filter())
-        passes = Erasure.objects.filter(digest=self.erasure.digest, sources__overlap=self.sources.as_list())
-        return passes.filter(erased__has_key="letters").exists() and not others.exists()
-
     def purge_linked(self, links: QuerySet[DeadLetterSubject]) -> int:
         return len(self.purge(DeadLetter.objects.filter(pk__in=list(links.values_list("dead_letter", flat=True)))))
-
-    def purge_former(self, letters: QuerySet[DeadLetter]) -> int:
-        """A letter holds one message through all its failures, so an earlier failure's subject is still in it."""
-        ids = set(filter_former_letters(letters, self.mentions.type, self.mentions.id).values_list("pk", flat=True))
-        purged = self.purge(DeadLetter.objects.filter(pk__in=ids))
-        self.erasure.kept_letter_ids += sorted(ids - purged)
-        self.add_erased("letters", len(purged))
-        return 0
 
     def purge_alerts(self, letters: QuerySet[DeadLetter]) -> int:
         alerts = self.copies.find(letters.filter(message_type=ALERT_MESSAGE_TYPE), "envelope")
@@ -165,7 +134,7 @@ class Steps:
     def purge(self, letters: QuerySet[DeadLetter]) -> set[UUID]:
         """Purge letters, with the copies that can only be traced while the letters exist. Return the purged ids."""
         purged: set[UUID] = set()
-        locked = letters.filter(self.sources.as_filter()).order_by("pk").select_for_update()
+        locked = letters.order_by("pk").select_for_update()
         all_ids = list(locked.values_list("pk", flat=True))
         for start in range(0, len(all_ids), PURGE_BATCH_SIZE):
             ids = all_ids[start : start + PURGE_BATCH_SIZE]
@@ -210,7 +179,7 @@ class Steps:
         key = "dead_letter_id" if table in LETTER_TABLES else "pk"
         if table in LETTER_TABLES:
             links = self.links.filter(dead_letter=OuterRef(key))
-            rows = rows.exclude(Exists(links)).exclude(dead_letter_id__in=self.erasure.kept_letter_ids)
+            rows = rows.exclude(Exists(links))
         elif rows.model in (SubjectCount, SubjectDelta):
             rows = rows.exclude(Exists(self.links.filter(subject_key=OuterRef("subject_key"))))
         text = join_columns(rows.model)

@@ -30,6 +30,7 @@ from deadletters.models import (
 )
 from deadletters.policies import apply
 from deadletters.policies.decisions import apply_policies
+from deadletters.subjects import holds
 
 BATCH_SIZE = 200
 
@@ -101,7 +102,7 @@ def _move_letters(letters: Sequence[DeadLetter], old_value: str, new_key: Finger
 
     if source and target:
         regrouping.transfer_letter_holds(DeadLetter.objects.filter(pk__in=letter_ids, held_by_group=source.pk), target)
-        if not old_letters.exists():
+        if not old_letters.exists() and not holds.protects_occurrences(old_value):
             _remove_fingerprint(source, old_key, successor=target)
         if target.held_at:
             apply.enqueue_group_update(target.pk)

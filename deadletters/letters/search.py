@@ -27,7 +27,6 @@ from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSea
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.payloads.attributes import ROOTS, extract_attributes
 from deadletters.payloads.letters import get_view_version, mask_letter, read_letters
-from deadletters.subjects import rules as subject_rules
 from queues.logs import get_logger
 from queues.masking.text import MASK, mask_and_truncate, mask_subject
 
@@ -111,6 +110,8 @@ def clear_index() -> None:
         # Short transactions keep moves and roll-ups from waiting for these row locks.
         while keys := list(remaining[:BATCH_SIZE]):
             model.objects.filter(**{f"{key}__in": keys}).exclude(rules_version=PENDING).update(rules_version=OUTDATED)
+            if model is LetterSearchEntry:
+                model.objects.filter(pk__in=keys).exclude(subjects_version="").update(subjects_version=OUTDATED)
             remaining = all_keys.filter(**{f"{key}__gt": keys[-1]})
 
 
@@ -160,9 +161,6 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
     unchanged = set(entries)
     built = {entry.pk: entry for entry in build_entries(letter_ids, deadline)}
-    if rules := subject_rules.get_rules():  # An entry stays stale until its letter has its subjects.
-        done = subject_rules.apply_rules(list(built), rules)
-        unchanged = {entry for entry in unchanged if entry[0] in done}
     with transaction.atomic():
         unchanged &= set(entries.filter(pk__in=built).select_for_update(skip_locked=True))
         # An upsert is much faster than the CASE expression of bulk_update().

@@ -2,8 +2,6 @@
 
 import json
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -18,7 +16,9 @@ from deadletters.connectors.transport import find_secrets, load_letters
 from deadletters.core import wakeups
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter
-from deadletters.subjects.expressions import add_subjects, has_subject_rules
+from deadletters.subjects import scan
+from deadletters.subjects.finding import find_subjects
+from deadletters.subjects.rules import load_rules
 from queues import outbox
 from queues.conf import conf
 from queues.core.dead_letters import (
@@ -29,12 +29,9 @@ from queues.core.dead_letters import (
     RecoveryAttempt,
     RejectedMessage,
 )
-from queues.core.exceptions import PayloadUnreadable
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
-from queues.core.payloads import read_metadata
-from queues.core.sources import BROKER, OUTBOX, PERSPECTIVES
-from queues.store.bodies import load_bodies
+from queues.core.sources import OUTBOX, PERSPECTIVES
 
 _BODY_SQL = """
 SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
@@ -64,13 +61,14 @@ class Store:
         first = messages[0]
         if not first.source or not first.generation:
             raise ValueError("A failed message must have a source and a generation.")
-        moves = [_serialize_failed(_apply_subject_rules(message)) for message in messages]
+        moves = [_serialize_failed(message) for message in messages]
         with connection.cursor() as cursor:
             cursor.execute(
                 "SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)",
                 [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
             )
             letter_ids = dict(cursor.fetchall())
+        scan.apply_on_arrival(list(letter_ids.values()))
         # A message that returned to its existing letter is a failed recovery, which a run may be waiting for.
         proposed_ids = {move["dead_letter_id"] for move in moves}
         if any(str(letter_id) not in proposed_ids for letter_id in letter_ids.values()):
@@ -148,18 +146,27 @@ class Store:
         if row is None:
             return None
         event_data, metadata, raw = row
-        return StoredBody(event_data=event_data, metadata=metadata, envelope_raw=None if raw is None else bytes(raw))
+        # The rules may not have seen the letter yet. Storing their result here would lock it while a hook runs.
+        findings = find_subjects([dead_letter_id], load_rules().rules)
+        return StoredBody(
+            event_data=event_data,
+            metadata=metadata,
+            envelope_raw=None if raw is None else bytes(raw),
+            subjects=tuple(subject for finding in findings for subject in finding.subjects),
+        )
 
     def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:
         """Store broker messages that the inbox rejected. A message that already has a letter is ignored."""
         if not messages:
             return
-        letters = json.dumps([_serialize_rejected(message) for message in messages])
+        letters = [_serialize_rejected(message) for message in messages]
+        bodies = [message.body for message in messages]
         with connection.cursor() as cursor:
             cursor.execute(
                 "SELECT deadletters_store_broker_letters(%s, %s::bytea[], %s, %s)",
-                [letters, [message.body for message in messages], messages[0].instance_id, messages[0].generation],
+                [json.dumps(letters), bodies, messages[0].instance_id, messages[0].generation],
             )
+        scan.apply_on_arrival([UUID(letter["dead_letter_id"]) for letter in letters])
 
     def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
         """Return the message ids that have an unrecovered letter, including ids replaced by a payload edit."""
@@ -198,8 +205,9 @@ def move_manually(
             "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)",
             [source, json.dumps([move]), conf().generation],
         )
-        row = cursor.fetchone()
-        return None if row is None else row[0]
+        letter_ids: list[UUID] = [row[0] for row in cursor.fetchall()]
+    scan.apply_on_arrival(letter_ids)
+    return letter_ids[0] if letter_ids else None
 
 
 def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
@@ -213,25 +221,6 @@ def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
         for letter_id, source, destination in letters
         if source != OUTBOX or not outbox.is_atomic(destination)
     }
-
-
-def _apply_subject_rules(message: FailedMessage) -> FailedMessage:
-    if not has_subject_rules() or message.failure is None:
-        return message
-    body = next(iter(load_bodies(message.source, [message.source_id]).values()), None)
-    if body is None:
-        return message
-    metadata: Mapping[str, Any] = {}
-    with suppress(PayloadUnreadable):
-        metadata = read_metadata(body.metadata, conf().max_payload_depth)
-    failure = add_subjects(
-        message.failure,
-        source=message.source,
-        message_type=body.message_type or "",
-        body=body.event_data.encode() if body.envelope_raw is None else bytes(body.envelope_raw),
-        metadata=metadata,
-    )
-    return replace(message, failure=failure)
 
 
 def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
@@ -256,10 +245,6 @@ def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
 def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
     reason = FailureReason.SERIALIZATION_ERROR
     fingerprint = compute_fingerprint(message.failure.text, cause=Cause.UNREADABLE, reason=reason)
-    metadata = json.loads(message.metadata)
-    failure = add_subjects(
-        message.failure, source=BROKER, message_type=message.message_type, body=message.body, metadata=metadata
-    )
     return {
         "dead_letter_id": str(uuid7()),
         "source_id": str(message.message_id),
@@ -269,8 +254,8 @@ def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
         "event_data": message.event_data,
         "metadata": message.metadata,
         "failure_reason": int(reason),
-        "error_text": failure.text,
-        "failure_detail": failure.structure(),
+        "error_text": message.failure.text,
+        "failure_detail": message.failure.structure(),
         "cause": str(Cause.UNREADABLE),
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,

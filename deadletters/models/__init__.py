@@ -41,7 +41,7 @@ from deadletters.models.recovery import (
 from deadletters.models.rights import SourceLimit
 from deadletters.models.search import IndexVersion, LetterSearchEntry
 from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker
-from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectScan
+from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectSettings
 
 __all__ = [
     "Alert",
@@ -93,6 +93,6 @@ __all__ = [
     "SubjectCount",
     "SubjectDelta",
     "SubjectRule",
-    "SubjectScan",
+    "SubjectSettings",
     "TokenName",
 ]

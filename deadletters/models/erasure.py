@@ -13,14 +13,12 @@ class Erasure(models.Model):
     Attributes:
         digest: The keyed hash of the subject. See `deadletters.subjects.erased`.
         key_id: Identifies the key of that hash, without revealing it.
-        sources: The sources that the user could purge, or NULL for every source.
+        sources: NULL, unless version 0.1.0 has erased the subject from only these sources.
         can_reveal: The user could reveal masked values, and so may learn where the ID still occurs.
-        last_occurrence_id: Failures with a higher `Occurrence.id` were stored after the erasure began.
         step, position: The name of the current step, and the last key that it has processed.
         batch_size: The rows in the step's next batch, if a larger batch has timed out.
         erased: The numbers of erased letters and copies, by step.
         mentions: `{table: {"count", "letters"}}` for the rows that still mention the ID.
-        kept_letter_ids: The letters that had the subject only in an earlier failure, and could not be purged.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -29,7 +27,6 @@ class Erasure(models.Model):
     actor_id = models.TextField()
     sources = ArrayField(models.TextField(), null=True)
     can_reveal = models.BooleanField()
-    last_occurrence_id = models.BigIntegerField()
     started_at = models.DateTimeField(db_default=Now())
     advanced_at = models.DateTimeField(db_default=Now())
     finished_at = models.DateTimeField(null=True)
@@ -38,7 +35,6 @@ class Erasure(models.Model):
     batch_size = models.IntegerField(null=True)
     erased = models.JSONField(default=dict)
     mentions = models.JSONField(default=dict)
-    kept_letter_ids = ArrayField(models.UUIDField(), default=list)
 
     class Meta:
         db_table = "deadletters_erasures"

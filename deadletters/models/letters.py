@@ -371,6 +371,7 @@ class Occurrence(models.Model):
 
     Attributes:
         import_key: For an imported failure, the hash by which a repeated import recognises it.
+        replaced_fingerprint: That of a broker's error which a worker's has replaced. Its group's legal holds apply.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -397,6 +398,7 @@ class Occurrence(models.Model):
     outcome = models.TextField(choices=RecoveryOutcome, null=True)
     skip_reason = models.TextField(null=True)
     recovery_ended_at = models.DateTimeField(null=True)
+    replaced_fingerprint = models.CharField(max_length=16, null=True, editable=False)
     import_key = models.UUIDField(null=True, editable=False)
     source_reason = models.TextField(null=True, editable=False)
 

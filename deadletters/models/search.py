@@ -24,6 +24,7 @@ class LetterSearchEntry(models.Model):
         hidden_reason: Why all or part of the payload is hidden, or "" if `payload` is complete.
         attributes: See `payloads.attributes`.
         is_incomplete: The payload or the headers are hidden in any part, or too large for `attributes`.
+        subjects_version: The version of the subject rules that has seen the letter. See `sql/subjects.sql`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -35,6 +36,7 @@ class LetterSearchEntry(models.Model):
     hidden_reason = models.TextField(db_default="")
     attributes = ArrayField(models.TextField(), null=True)
     is_incomplete = models.BooleanField(db_default=False)
+    subjects_version = models.TextField(db_default="", db_collation="C")
 
     class Meta:
         db_table = "deadletters_search_entries"
@@ -42,6 +44,7 @@ class LetterSearchEntry(models.Model):
         verbose_name_plural = "letter search entries"
         indexes = [
             models.Index(name="deadletters_search_version", fields=["rules_version"]),
+            models.Index(name="deadletters_search_subjects", fields=["subjects_version"]),
             # For reporting the letters that a search has skipped.
             models.Index(
                 name="deadletters_search_incomplete",

@@ -1,8 +1,12 @@
 """Subjects: the business entities, such as order 42, that a failure is attributed to."""
 
+import math
+import re
 from fnmatch import fnmatchcase
+from functools import lru_cache
 
 import jmespath
+from django.contrib.postgres.fields import ArrayField
 from django.core.exceptions import ValidationError
 from django.db import models
 from django.db.models import Q
@@ -12,6 +16,7 @@ from jmespath.exceptions import ArityError, JMESPathError, UnknownFunctionError
 
 from deadletters.models.letters import DeadLetter, RecoveryStatus
 from deadletters.models.search import PENDING
+from queues.core.sources import SHORT_NAMES
 from queues.masking.text import MASK, mask_subject
 
 RULE_POSITION = 1_000_000
@@ -21,12 +26,11 @@ IS_AMONG_FIRST = Q(position__lte=20) | Q(position__range=(RULE_POSITION, RULE_PO
 MAX_TYPE_LENGTH = 50
 MAX_EXPRESSION_LENGTH = 200
 MAX_PATTERN_LENGTH = 200
-MAX_DOUBLINGS = 8
-"""Each comma can double the size of a result, as in `[@, @] | [@, @]`. So can each to_string(), by escaping."""
+MAX_GROWTH = 256
 
 
 class DeadLetterSubject(models.Model):
-    """A subject of a letter, taken from the latest failure that named any, or found by a `SubjectRule`.
+    """A subject of a letter, named by one of its failures or found by a `SubjectRule`.
 
     `subject_key` is a fixed-size hash of `type` and `id`, either of which can be too long to index.
     """
@@ -102,10 +106,19 @@ def validate_subject_type(subject_type: str) -> None:
         raise ValidationError(_("This name stands for a secret, so its values would be masked."), code="secret")
 
 
+@lru_cache
+def estimate_growth(expression: str) -> int:
+    """Return how many times larger than its input a result can be.
+
+    Lists multiply it, as in `[@, @] | [@, @]`, and each to_string() can double it by escaping.
+    """
+    lists = re.split(r"[\]})]", re.sub(r"\[[\d*-]*\]", "", expression))
+    return math.prod(part.count(",") + 1 for part in lists) << expression.count("to_string")
+
+
 def validate_expression(expression: str) -> None:
-    if expression.count(",") + expression.count("to_string") > MAX_DOUBLINGS:
-        message = _("An expression can have at most %(limit)s commas and to_string() calls in total.")
-        raise ValidationError(message, code="invalid", params={"limit": MAX_DOUBLINGS})
+    if estimate_growth(expression) > MAX_GROWTH:
+        raise ValidationError(_("This expression has too many lists and to_string() calls."), code="invalid")
     message = _("This is not a valid JMESPath expression. %(problem)s")
     try:
         compiled = jmespath.compile(expression)
@@ -132,7 +145,7 @@ class SubjectRule(models.Model):
         validators=[validate_expression],
         help_text=_("JMESPath for an ID or a list of IDs, such as arguments.order_id."),
     )
-    # The `source_table` of the letters. Empty for all sources.
+    # The `source_table` of the letters, or a pattern for their source's short name. Empty for all sources.
     source = models.CharField(max_length=200, blank=True, default="")
     message_type = models.CharField(
         max_length=MAX_PATTERN_LENGTH,
@@ -160,23 +173,23 @@ class SubjectRule(models.Model):
         return [self.source] if self.source else None
 
     def matches(self, source: str, message_type: str) -> bool:
-        return self.source in ("", source) and fnmatchcase(message_type, self.message_type or "*")
+        is_source = self.source in ("", source) or fnmatchcase(SHORT_NAMES.get(source, source), self.source)
+        return is_source and fnmatchcase(message_type, self.message_type or "*")
 
 
-class SubjectScan(models.Model):
-    """The progress of applying changed rules to the existing letters. The row is deleted at the end.
+class SubjectSettings(models.Model):
+    """One row that tells SQL functions about the settings on which subject rules depend.
 
     Attributes:
-        position: The id of the last letter that was checked. Ids are checked in descending order, so newest first.
-        total: The number of letters when a worker began, or NULL until then.
+        digest: The hash of SUBJECT_RULES, the masking rules and the decoders.
+        subject_types: The types in SUBJECT_RULES.
     """
 
     id = models.BigAutoField(primary_key=True)
-    position = models.UUIDField(null=True)
-    checked = models.BigIntegerField(default=0)
-    total = models.BigIntegerField(null=True)
+    digest = models.TextField(default="")
+    subject_types = ArrayField(models.TextField(), default=list)
 
     class Meta:
-        db_table = "deadletters_subject_scans"
+        db_table = "deadletters_subject_settings"
         required_db_vendor = "postgresql"
         default_permissions = ()

@@ -4,7 +4,7 @@ Only recovery, editing and the audited reveal read the original. Building a view
 processed is hidden, and `MaskedJSON.hidden_reason` says why.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass
 from functools import cache, cached_property
 from hashlib import sha256
@@ -69,6 +69,7 @@ class MaskedLetter:
     """The masked contents of a letter. Each part is masked when it is first used."""
 
     _letter: Any
+    _only: Set[str] | None = None
 
     @cached_property
     def payload(self) -> MaskedJSON:
@@ -80,6 +81,7 @@ class MaskedLetter:
             metadata=letter.metadata_start,
             worker_view=letter.worker_view,
             parameters=self.parameters,
+            only=self._only,
         )
 
     @property
@@ -89,7 +91,7 @@ class MaskedLetter:
 
     @cached_property
     def metadata(self) -> MaskedJSON:
-        return mask_column(self._letter.metadata_start)
+        return mask_column(self._letter.metadata_start, self._only)
 
     @cached_property
     def detail(self) -> MaskedJSON:
@@ -173,9 +175,9 @@ def _read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter |
         yield letter.pk, letter
 
 
-def mask_letter(letter: DeadLetter) -> MaskedLetter:
-    """Return the masked view of a letter that was loaded through `with_contents`."""
-    return MaskedLetter(letter)
+def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLetter:
+    """Return the masked view of a letter that was loaded through `with_contents`. For `only`, see `mask_json`."""
+    return MaskedLetter(letter, only)
 
 
 def select_json(column: Expression | F, length: int = MAX_JSON_LENGTH + 1) -> Func:
@@ -192,11 +194,11 @@ def select_payload(column: Expression | F, length: int = MAX_PAYLOAD_BYTES + 1) 
     return Substr(Coalesce("envelope_raw", encoded), 1, length, output_field=BinaryField())
 
 
-def mask_column(text: str | None) -> MaskedJSON:
+def mask_column(text: str | None, only: Set[str] | None = None) -> MaskedJSON:
     """Mask the result of `select_json`."""
     if text is None:
         return MaskedJSON(None)
-    return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS)
+    return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS, only=only)
 
 
 def mask_field(text: str | None, budget: Budget | None = None) -> str | None:

@@ -1,6 +1,7 @@
 """Decode and mask a payload. For a stored letter, use `payloads.letters`."""
 
 import codecs
+from collections.abc import Set
 from contextlib import suppress
 from dataclasses import replace
 
@@ -14,13 +15,20 @@ MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 
 
 def mask_payload(
-    data: bytes, *, source: str, message_type: str, metadata: str, worker_view: str | None = None, parameters: str = ""
+    data: bytes,
+    *,
+    source: str,
+    message_type: str,
+    metadata: str,
+    worker_view: str | None = None,
+    parameters: str = "",
+    only: Set[str] | None = None,
 ) -> MaskedJSON:
-    """Mask a payload's first bytes. `parameters` is for `mask_json`, and the rest is for `decode_body`."""
+    """Mask a payload's first bytes. `parameters` and `only` are for `mask_json`, the rest for `decode_body`."""
     data, is_complete = bytes(data), len(data) <= MAX_PAYLOAD_BYTES
     with suppress(UnicodeDecodeError):
         text = codecs.getincrementaldecoder("utf-8")().decode(data, final=is_complete)
-        if not (document := mask_json(text, is_complete=is_complete, parameters=parameters)).is_hidden:
+        if not (document := mask_json(text, is_complete=is_complete, parameters=parameters, only=only)).is_hidden:
             return document
     if worker_view and not is_complete:
         data = b""

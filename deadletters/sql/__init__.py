@@ -23,6 +23,7 @@ FILES = [
     "samples.sql",
     "counts.sql",
     "policies.sql",
+    "subjects.sql",
     "move.sql",
     "move_calls.sql",
     "hooks.sql",

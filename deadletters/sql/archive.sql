@@ -26,20 +26,6 @@ RETURNS TABLE (dead_letter_id uuid, line text) LANGUAGE sql STABLE SET jit = off
      WHERE l.dead_letter_id = ANY (p_dead_letters)
 $$;
 
--- Returns what decides whether an erasure covers the letter of an archive line: its source, the time of archiving, the id
--- of its last occurrence, and the types and ids of the subjects of all its failures. Locks: none.
-CREATE FUNCTION deadletters_describe_archived(
-    p_line jsonb, OUT source text, OUT archived_at timestamptz, OUT occurrence_id bigint, OUT types text[], OUT ids text[]
-) LANGUAGE sql STABLE SET jit = off AS $$
-    SELECT p_line -> 'wh_dead_letters' -> 0 ->> 'source_table', (p_line ->> 'archived_at')::timestamptz,
-           (SELECT coalesce(max(o::bigint), 0) FROM jsonb_path_query(p_line, '$.deadletters_occurrences[*].id') o),
-           array_agg(s.type), array_agg(s.id)
-      FROM (SELECT s ->> 'type' AS type, s ->> 'id' AS id FROM jsonb_path_query(p_line, '$.deadletters_subjects[*]') s
-            UNION
-            SELECT s ->> 'type', s ->> 'id'
-              FROM jsonb_path_query(p_line, '$.deadletters_occurrences[*].failure_detail.subjects[*]') s) s
-$$;
-
 -- Inserts one archived row. Keys that are not columns are ignored, and columns without a value get their default.
 --
 -- p_columns: {table: {column: value}}, with the values that Django, rather than the database, gives to a new row.
@@ -87,6 +73,9 @@ BEGIN
     PERFORM deadletters_restore_row('deadletters_subjects', r, p_columns)
        FROM jsonb_array_elements(p_line -> 'deadletters_subjects') r;
     PERFORM deadletters_restore_row('deadletters_occurrences', r - 'id', p_columns)
+       FROM jsonb_array_elements(p_line -> 'deadletters_occurrences') r ORDER BY r -> 'id';
+    -- Version 0.1.0 kept only the subjects of the latest failure.
+    PERFORM deadletters_write_subjects(jsonb_build_array(r))
        FROM jsonb_array_elements(p_line -> 'deadletters_occurrences') r ORDER BY r -> 'id';
     PERFORM deadletters_restore_row('deadletters_recovery_tokens', r - 'id', p_columns)
        FROM jsonb_array_elements(p_line -> 'deadletters_recovery_tokens') r ORDER BY r -> 'id';

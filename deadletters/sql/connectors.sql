@@ -188,7 +188,6 @@ RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     v_ids uuid[] := ARRAY(SELECT r.dead_letter_id FROM jsonb_to_recordset(p_reports) AS r(dead_letter_id uuid));
     v_errors jsonb := jsonb_path_query_array(p_reports, '$[*] ? (@.is_from_worker == true)');
-    v_subjects jsonb;
 BEGIN
     UPDATE wh_dead_letters l
        SET origin = l.origin || jsonb_build_object('sightings', r.origin -> 'sightings')
@@ -211,24 +210,19 @@ BEGIN
         UPDATE deadletters_occurrences o
            SET failure_reason = r.failure_reason, error_text = r.error_text, failure_detail = r.failure_detail,
                attempts = r.attempts, generation = r.generation, error_fingerprint = r.fingerprint,
-               error_fingerprint_version = r.fingerprint_version,
+               error_fingerprint_version = r.fingerprint_version, replaced_fingerprint = o.error_fingerprint,
                source_reason = r.source_reason
           FROM errors r
          WHERE o.dead_letter_id = ANY (v_ids) AND o.dead_letter_id = r.dead_letter_id AND o.number = r.number
-    ), letters AS (
-        UPDATE wh_dead_letters l
-           SET failure_reason = r.failure_reason, error_text = r.error_text, error_line = r.error_line,
-               failure_detail = r.failure_detail, attempts_when_dlq = r.attempts, generation = r.generation,
-               error_fingerprint = r.fingerprint, error_fingerprint_version = r.fingerprint_version,
-               source_reason = r.source_reason
-          FROM errors r
-         WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id AND l.occurrence_count = r.number
-        RETURNING l.dead_letter_id, false AS is_new, l.failure_detail
     )
-    SELECT jsonb_agg(l) INTO v_subjects FROM letters l;
-    IF v_subjects IS NOT NULL THEN
-        PERFORM deadletters_write_subjects(v_subjects);
-    END IF;
+    UPDATE wh_dead_letters l
+       SET failure_reason = r.failure_reason, error_text = r.error_text, error_line = r.error_line,
+           failure_detail = r.failure_detail, attempts_when_dlq = r.attempts, generation = r.generation,
+           error_fingerprint = r.fingerprint, error_fingerprint_version = r.fingerprint_version,
+           source_reason = r.source_reason
+      FROM errors r
+     WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id AND l.occurrence_count = r.number;
+    PERFORM deadletters_write_subjects(v_errors);
     PERFORM deadletters_apply_policies(v_ids, p_now);
 
     -- The recovery before that failure was judged by the broker's error.

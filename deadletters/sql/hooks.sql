@@ -12,7 +12,7 @@ DECLARE
     v_queued integer;
 BEGIN
     INSERT INTO wh_inbox (message_id, message_type, event_data, metadata, envelope_bytes)
-    SELECT md5('occurrence ' || l.occurrence_count || ' of ' || l.dead_letter_id)::uuid, 'dead_letter:' || l.message_type,
+    SELECT deadletters_hook_id(l.dead_letter_id, l.occurrence_count), 'dead_letter:' || l.message_type,
            t.payload, '{}', octet_length(t.payload::text)
       FROM unnest(p_letters) AS p(id)
      CROSS JOIN LATERAL (
@@ -43,4 +43,9 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                     THEN '{"detail": {"… detail": "omitted: too large or too deeply nested; see the dead letter"}}'
                     ELSE p_detail
                 END || jsonb_build_object('text', left(p_text, 50000)) END
+$$;
+
+-- Returns the id of the hook message for an occurrence of a letter.
+CREATE FUNCTION deadletters_hook_id(p_letter uuid, p_number integer) RETURNS uuid LANGUAGE sql STABLE AS $$
+    SELECT md5('occurrence ' || p_number || ' of ' || p_letter)::uuid
 $$;

@@ -78,35 +78,6 @@ BEGIN
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = f.dead_letter_id LIMIT 1) l;
 END $$;
 
--- Saves the first 1,000 subjects of each failure, without duplicates. They replace the subjects of a reopened letter,
--- unless the failure has none. Those that a subject rule has found stay, unless the failure names them itself.
---
--- p_failures: see deadletters_record_failures. Locks: the subjects.
-CREATE FUNCTION deadletters_write_subjects(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
-DECLARE
-    v_replaced uuid[] := ARRAY(
-        SELECT f.dead_letter_id
-          FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean, failure_detail jsonb)
-         WHERE NOT f.is_new AND jsonb_path_exists(f.failure_detail, '$.subjects[*]'));
-BEGIN
-    IF cardinality(v_replaced) > 0 THEN
-        DELETE FROM deadletters_subjects s
-         WHERE s.dead_letter_id = ANY (v_replaced) AND (s.position < {{rule_position}} OR (s.dead_letter_id, s.type, s.id) IN (
-               SELECT f.dead_letter_id, n ->> 'type', n ->> 'id'
-                 FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, failure_detail jsonb),
-                      jsonb_path_query(f.failure_detail, '$.subjects[*]') n));
-    END IF;
-    INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
-    SELECT f.dead_letter_id, min(s.number), k.type, k.id, deadletters_subject_key(k.type, k.id)
-      FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, failure_detail jsonb)
-     CROSS JOIN LATERAL jsonb_array_elements(
-           CASE WHEN jsonb_typeof(f.failure_detail -> 'subjects') = 'array' THEN f.failure_detail -> 'subjects' END)
-           WITH ORDINALITY AS s(subject, number)
-     CROSS JOIN LATERAL (SELECT s.subject ->> 'type' AS type, s.subject ->> 'id' AS id) k
-     WHERE s.number <= 1000 AND k.type IS NOT NULL AND k.id IS NOT NULL
-     GROUP BY f.dead_letter_id, k.type, k.id;
-END $$;
-
 -- Records "failed again" or "failed differently" on the previous occurrence and the run item of reopened letters.
 -- This replaces an earlier timeout or unconfirmed redelivery. If the previous occurrence has been purged, the
 -- failure is compared with the fingerprint in the item.

@@ -1,16 +1,38 @@
--- The letters under a legal hold, on the letter itself, its group or one of its subjects. A letter can appear repeatedly.
+-- The fingerprints of the groups under a legal hold, including a hold on a group that was merged into them.
+CREATE VIEW deadletters_held_fingerprints AS
+    SELECT f.fingerprint, f.version FROM deadletters_legal_holds h
+      LEFT JOIN deadletters_group_aliases a ON a.alias = h.group_id
+      JOIN deadletters_group_fingerprints f ON f.group_id = coalesce(a.group_id, h.group_id)
+     WHERE h.lifted_at IS NULL;
+
+-- The letters under a legal hold: on the letter itself, the group of any of its failures, or one of its subjects.
+-- A letter can appear repeatedly.
 CREATE VIEW deadletters_legally_held AS
     SELECT h.dead_letter_id FROM deadletters_legal_holds h WHERE h.lifted_at IS NULL AND h.dead_letter_id IS NOT NULL
     UNION ALL
     SELECT l.dead_letter_id FROM wh_dead_letters l
-      JOIN deadletters_group_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
-      LEFT JOIN deadletters_group_aliases a ON a.group_id = f.group_id
-      JOIN deadletters_legal_holds h ON h.group_id IN (f.group_id, a.alias)
-     WHERE h.lifted_at IS NULL
+      JOIN deadletters_held_fingerprints f ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
+    UNION ALL
+    SELECT o.dead_letter_id FROM deadletters_occurrences o
+      JOIN deadletters_held_fingerprints f ON f.fingerprint IN (o.error_fingerprint, o.replaced_fingerprint)
     UNION ALL
     SELECT s.dead_letter_id FROM deadletters_subjects s
       JOIN deadletters_legal_holds h ON h.subject_type = s.type AND h.subject_id = s.id
      WHERE h.lifted_at IS NULL;
+
+-- The letters that a legal hold may cover once the subject rules have seen them, or once they are in their final group.
+CREATE VIEW deadletters_possibly_held AS
+    SELECT e.dead_letter_id FROM deadletters_search_entries e
+     WHERE e.subjects_version <> (
+           SELECT deadletters_rules_version(max(s.digest), max(s.subject_types)) FROM deadletters_subject_settings s)
+       AND EXISTS (SELECT FROM deadletters_legal_holds h WHERE h.lifted_at IS NULL AND h.subject_type IN (
+           SELECT r.subject_type FROM deadletters_subject_rules r
+           UNION ALL
+           SELECT unnest(s.subject_types) FROM deadletters_subject_settings s))
+    UNION ALL
+    SELECT l.dead_letter_id FROM wh_dead_letters l
+     WHERE l.error_fingerprint_version = 1 AND l.fingerprint_checked_at IS NULL
+       AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version > 1);
 
 -- Permanently deletes letters with their occurrences, subjects, payload versions and notes. The notes on a subject are
 -- deleted with its last letter, as are its counts, and a group that took its sample from a purged letter gets another.
@@ -18,9 +40,9 @@ CREATE VIEW deadletters_legally_held AS
 --
 -- Arguments: p_dead_letters are the letter ids. With p_unblock_streams, a letter that blocks a stream is purged and the
 --   stream is unblocked; otherwise that letter is skipped.
--- Returns: one row per id. The outcome is 'purged', or the reason for skipping the letter: 'recovering', 'legal_hold'
---   (on the letter, its group or one of its subjects), 'blocks_stream' or 'gone'.
--- Locks, in order: deadletters_legal_holds (so that no hold is added meanwhile), the letters by id, their streams,
+-- Returns: one row per id. The outcome is 'purged', or the reason for skipping the letter: 'recovering', 'legal_hold',
+--   'rules_pending' (see deadletters_possibly_held), 'blocks_stream' or 'gone'.
+-- Locks, in order: the legal holds and subject rules (so that none is added meanwhile), the letters by id, their streams,
 --   their dependent rows, the notes on their subjects by id, the counts of those subjects, and groups without waiting.
 CREATE FUNCTION deadletters_purge(
     p_dead_letters uuid[], p_unblock_streams boolean DEFAULT false, p_now timestamptz DEFAULT clock_timestamp()
@@ -32,7 +54,7 @@ DECLARE
     v_blocks jsonb;
     v_subject_keys uuid[];
 BEGIN
-    LOCK TABLE deadletters_legal_holds IN SHARE MODE;
+    LOCK TABLE deadletters_legal_holds, deadletters_subject_rules IN SHARE MODE;
     PERFORM 1 FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_dead_letters) ORDER BY l.dead_letter_id FOR UPDATE;
 
     SELECT coalesce(jsonb_agg(jsonb_build_object(
@@ -51,6 +73,8 @@ BEGIN
                WHEN l.dead_letter_id IS NULL THEN 'gone'
                WHEN l.recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
                WHEN k.dead_letter_id IS NOT NULL THEN 'legal_hold'
+               WHEN d.id IN (SELECT p.dead_letter_id FROM deadletters_possibly_held p
+                              WHERE p.dead_letter_id = ANY (p_dead_letters)) THEN 'rules_pending'
                WHEN w.id IS NOT NULL AND NOT p_unblock_streams THEN 'blocks_stream'
                ELSE 'purged' END)
       INTO v_outcomes

@@ -3,10 +3,11 @@
 
 CREATE FUNCTION deadletters_add_search_entries() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_search_entries (dead_letter_id) SELECT dead_letter_id FROM new_letters
+    INSERT INTO deadletters_search_entries AS e (dead_letter_id) SELECT dead_letter_id FROM new_letters
         ON CONFLICT (dead_letter_id) DO UPDATE
        SET rules_version = DEFAULT, reset_at = clock_timestamp(), error_line = NULL, text = NULL, payload = NULL,
-           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT;
+           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT,
+           subjects_version = CASE e.subjects_version WHEN '' THEN '' ELSE '0' END;
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_add_search_entries AFTER INSERT ON wh_dead_letters
@@ -14,10 +15,11 @@ CREATE TRIGGER deadletters_add_search_entries AFTER INSERT ON wh_dead_letters
 
 CREATE FUNCTION deadletters_reset_search_entry() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
-    INSERT INTO deadletters_search_entries (dead_letter_id) VALUES (NEW.dead_letter_id)
+    INSERT INTO deadletters_search_entries AS e (dead_letter_id) VALUES (NEW.dead_letter_id)
         ON CONFLICT (dead_letter_id) DO UPDATE
        SET rules_version = DEFAULT, reset_at = clock_timestamp(), error_line = NULL, text = NULL, payload = NULL,
-           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT;
+           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT,
+           subjects_version = CASE e.subjects_version WHEN '' THEN '' ELSE '0' END;
     RETURN NULL;
 END $$;
 -- The source and the message type choose the decoder. The values are not compared, because that would make a move read

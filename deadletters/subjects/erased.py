@@ -1,21 +1,22 @@
-"""Remember erased subjects by a keyed hash, so that neither a restored archive nor a subject rule brings them back.
+"""Remember erased subjects by a keyed hash, so that no archive, late report or subject rule brings them back.
 
 The key is in the settings and never in the database, so a copy of the database cannot confirm a guess at an ID.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from uuid import UUID
 
 from django.conf import settings
-from django.core.exceptions import ValidationError
-from django.db.models import Min, Q, QuerySet
+from django.db.models import QuerySet
 from django.utils.crypto import salted_hmac
 
 from deadletters.common.failures.failure import Subject
 from deadletters.conf import conf
 from deadletters.core.db import fetch_all
-from deadletters.models import DeadLetter, Erasure
+from deadletters.models import DeadLetter, DeadLetterSubject, Erasure
+from deadletters.subjects.finding import Finding, find_subjects
+from deadletters.subjects.rules import load_rules
 
 
 def get_keys() -> Sequence[str | bytes]:
@@ -33,9 +34,9 @@ def get_digests(subject_type: str, subject_id: str) -> list[str]:
     return [salted_hmac("deadletters.erasure", value, secret=key, algorithm="sha256").hexdigest() for key in get_keys()]
 
 
-def lock_erasures(*, is_restoring: bool) -> None:
-    """Keep an erasure from starting while an archive or a rule adds subjects, because neither would see the other."""
-    function = "pg_advisory_xact_lock_shared" if is_restoring else "pg_advisory_xact_lock"
+def lock_erasures(*, is_shared: bool) -> None:
+    """Keep an erasure from starting while earlier failures get subjects, because neither would see the other."""
+    function = "pg_advisory_xact_lock_shared" if is_shared else "pg_advisory_xact_lock"
     fetch_all(f"SELECT {function}(hashtext('deadletters_erasures'))", [])
 
 
@@ -44,46 +45,40 @@ def select_unverifiable() -> QuerySet[Erasure]:
     return Erasure.objects.exclude(key_id__in=map(get_key_id, get_keys()))
 
 
-def exclude_erased(found: Mapping[UUID, list[Subject]]) -> dict[UUID, list[Subject]]:
-    """Return the subjects of each letter, without those that were, or may have been, erased after it first failed."""
-    result = dict(found)
-    if not any(found.values()) or not Erasure.objects.exists():
-        return result
-    digests = {subject: get_digests(subject.type, subject.id) for subjects in found.values() for subject in subjects}
-    unverifiable = list(select_unverifiable())
-    erasures = [*unverifiable, *Erasure.objects.filter(digest__in=[d for group in digests.values() for d in group])]
-    letters = DeadLetter.objects.filter(pk__in=found if erasures else ())
-    for pk, source, first_id in letters.values_list("pk", "source_table").annotate(n=Min("occurrences__id", default=0)):
-        later = [e for e in erasures if e.last_occurrence_id >= first_id and (e.sources is None or source in e.sources)]
-        if any(erasure in unverifiable for erasure in later):
-            result[pk] = []
-        else:
-            result[pk] = [subject for subject in found[pk] if not any(e.digest in digests[subject] for e in later)]
+def is_verifiable(erasure: Erasure) -> bool:
+    return erasure.key_id in map(get_key_id, get_keys())
+
+
+def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Erasure]:
+    """Return the erasures of subjects that began after their letter last failed, by letter id and subject.
+
+    An erasure that is not `is_verifiable` matches every subject.
+    """
+    findings = [finding for finding in findings if finding.subjects and finding.precedes_erasure]
+    if not findings:
+        return {}
+    later = Erasure.objects.filter(started_at__gte=min(finding.failed_at for finding in findings))
+    digests = {subject: get_digests(subject.type, subject.id) for each in findings for subject in each.subjects}
+    unverifiable = list(later & select_unverifiable())
+    matching = list(later.filter(digest__in=[digest for group in digests.values() for digest in group]))
+    result: dict[tuple[UUID, Subject], Erasure] = {}
+    for finding in findings:
+        for subject in finding.subjects:
+            for erasure in [*unverifiable, *(each for each in matching if each.digest in digests[subject])]:
+                is_in_scope = erasure.sources is None or finding.source in erasure.sources
+                if is_in_scope and finding.failed_at <= erasure.started_at:
+                    result[finding.letter_id, subject] = erasure
     return result
 
 
-def was_erased(line: str) -> bool:
-    """Return True if the letter in a line of an archive has a subject that was erased after the letter failed.
-
-    Raises:
-        ValidationError: That is unknown, because the key of an erasure is no longer in the settings.
-    """
-    ((source, archived_at, occurrence_id, types, ids),) = fetch_all(
-        "SELECT * FROM deadletters_describe_archived(%s)", [line]
-    )
-    if not types:
-        return False
-    erasures = Erasure.objects.filter(Q(sources=None) | Q(sources__contains=[source]))
-    if archived_at:  # Otherwise a release without erasures wrote the archive.
-        erasures = erasures.filter(Q(started_at__gte=archived_at) | Q(last_occurrence_id__gte=occurrence_id))
-    digests = [digest for subject in zip(types, ids, strict=True) for digest in get_digests(*subject)]
-    if erasures.filter(digest__in=digests).exists():
-        return True
-    if erasure := (erasures & select_unverifiable()).first():
-        message = (
-            f"The archive may contain a subject that was erased on {erasure.started_at:%Y-%m-%d}, and the key of that"
-            f" erasure ({erasure.key_id}) is no longer in the settings. Add the SECRET_KEY or erasure key of that time"
-            " to ERASURE_KEYS. Nothing was restored."
-        )
-        raise ValidationError(message, code="missing_erasure_key")
-    return False
+def find_erased_letters(letter_ids: Sequence[UUID]) -> dict[UUID, Erasure]:
+    """Return the letters that an erasure would have deleted, had they been stored then. See `find_erasures`."""
+    latest = Erasure.objects.order_by("pk").values_list("started_at", flat=True).last()
+    if latest is None:
+        return {}
+    earlier = DeadLetter.objects.filter(pk__in=letter_ids, dead_lettered_at__lte=latest).values_list("pk", flat=True)
+    findings = {finding.letter_id: finding for finding in find_subjects(list(earlier), load_rules().rules)}
+    for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
+        findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
+    erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))
+    return {letter_id: erasure for (letter_id, _subject), erasure in erasures}  # A verifiable erasure comes last.

@@ -1,104 +1,79 @@
-"""Find the subjects of a message with JMESPath expressions, for `SubjectRule` and the SUBJECT_RULES setting.
+"""Find the subjects of a message with JMESPath expressions.
 
 Expressions see only the masked view, without its masked parts, so no function can derive a subject from a secret.
 """
 
-import json
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Mapping, Set
 from contextlib import suppress
-from dataclasses import replace
 from decimal import Decimal
-from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import Any
 from uuid import UUID
 
 import jmespath
+from jmespath import functions
 
-from deadletters.common.calls import get_parameters, name_arguments
-from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
+from deadletters.common.calls import name_arguments
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject
 from deadletters.common.text import excerpt
-from deadletters.conf import conf
-from deadletters.models import SubjectRule
-from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.models import DeadLetter, SubjectRule
+from deadletters.payloads.letters import mask_letter
 from queues.core.json_text import RawJSON
-from queues.core.sources import SHORT_NAMES
-from queues.masking.documents import mask_json
 from queues.masking.text import MASK, mask_subject
 
+MAX_JOINED_LENGTH = 10_000
 
-def has_subject_rules() -> bool:
-    return bool(conf().subject_rules)
-
-
-def add_subjects(
-    failure: Failure,
-    *,
-    source: str,
-    message_type: str,
-    body: bytes,
-    metadata: Mapping[str, Any],
-    worker_view: str | None = None,
-    variables: Mapping[str, Any] | None = None,
-) -> Failure:
-    """Return `failure` with the subjects that the SUBJECT_RULES setting finds, after those that it already has.
-
-    Args:
-        failure: The failure to extend.
-        source: The letter's `source_table`.
-        message_type: The message type or task name.
-        body: The payload. Expressions see it as `body`, which is null unless it is JSON or can be decoded.
-        metadata: The letter's `metadata`.
-        worker_view: See `decode_body`.
-        variables: Any other names that expressions can use.
-    """
-    rules = [
-        SubjectRule(subject_type=rule["subject"], expression=rule["id"])
-        for rule in conf().subject_rules
-        if fnmatchcase(message_type, rule.get("type", "*"))
-        and fnmatchcase(SHORT_NAMES.get(source, source), rule.get("source", "*"))
-    ]
-    if not rules:
-        return failure
-    parameters, metadata_text = get_parameters(metadata), json.dumps(metadata, default=str)
-    payload = mask_payload(
-        body[: MAX_PAYLOAD_BYTES + 1],
-        source=source,
-        message_type=message_type,
-        metadata=metadata_text,
-        worker_view=worker_view,
-        parameters=parameters,
-    )
-    document = build_document(payload.value, mask_json(metadata_text).value, parameters)
-    if variables:
-        document |= _drop_masked(mask_json(json.dumps(dict(variables), default=str, skipkeys=True)).value) or {}
-    subjects = dict.fromkeys([*failure.subjects, *find_subjects(rules, document)])
-    return replace(failure, subjects=tuple(subjects)[: DEFAULT_LIMITS.subjects])
+_NAME = r'(?:\w++|"[\w.-]++")'
+_PATH = re.compile(rf"{_NAME}(?:(?:\.| *\|\| *){_NAME}|\[[\d*-]*\])*")
+_STRUCTURAL_KEYS = ("args", "kwargs", "task", "__type__", "__value__", "hex")
+"""The keys that `read_document` itself needs."""
 
 
-def build_document(payload: Any, metadata: Any, parameters: str) -> dict[str, Any]:
-    """Return the names that expressions can use, from the masked values of a payload and its metadata."""
-    payload, metadata = _drop_masked(payload), _drop_masked(metadata)
-    document = {"arguments": _unwrap(name_arguments(payload, parameters))}
+class _Functions(functions.Functions):
+    """JMESPath's functions, with a limit on join(), whose result can grow with the square of a message's size."""
+
+    @functions.signature({"types": ["string"]}, {"types": ["array-string"]})
+    def _func_join(self, separator: str, parts: list[str]) -> str | None:
+        return separator.join(parts) if len(separator) * len(parts) <= MAX_JOINED_LENGTH else None
+
+
+_OPTIONS = jmespath.Options(custom_functions=_Functions())
+
+
+@lru_cache
+def list_keys(*expressions: str) -> Set[str] | None:
+    """Return the keys that plain paths such as `body.lines[].sku` read, or None if any key could matter."""
+    if not all(map(_PATH.fullmatch, expressions)):
+        return None
+    return {*_STRUCTURAL_KEYS, *(name.strip('"') for name in re.findall(_NAME, " ".join(expressions)))}
+
+
+def read_document(letter: DeadLetter, keys: Set[str] | None = None) -> dict[str, Any]:
+    """Return what expressions see of a letter that was loaded through `with_contents`. See also `list_keys`."""
+    view = mask_letter(letter, keys)
+    payload = _drop_masked(view.payload.value)
+    document = {"arguments": _unwrap(name_arguments(payload, view.parameters))}
     match payload:
         case [args, dict(kwargs), _] | {"args": args, "kwargs": kwargs}:  # Celery's protocol 2 or 1.
             document |= {"args": _unwrap(args), "kwargs": _unwrap(kwargs)}
     document["body"] = payload
-    return document | {name: metadata.get(name) for name in ("headers", "properties") if isinstance(metadata, dict)}
+    for name in ("headers", "properties"):
+        if (keys is None or name in keys) and (part := view.metadata.get(name)):
+            document[name] = _drop_masked(part.value)
+    return document
 
 
-def find_subjects(rules: Iterable[SubjectRule], document: Mapping[str, Any]) -> list[Subject]:
-    """Return the distinct subjects that the rules find in the result of `build_document`."""
-    subjects = []
-    for rule in rules:
-        # A function such as length() can fail on one message's data. JMESPathError is a ValueError.
-        with suppress(TypeError, ValueError, ArithmeticError, RecursionError):
-            result = jmespath.search(rule.expression, document)
-            values = result[: DEFAULT_LIMITS.subjects] if isinstance(result, list) else [result]
-            for subject_id in (excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value)):
-                # An expression can join harmless values into a secret, and a subject's type can name one.
-                if mask_subject(rule.subject_type, subject_id) == subject_id:
-                    subjects.append(Subject(rule.subject_type, subject_id))
-    return list(dict.fromkeys(subjects))[: DEFAULT_LIMITS.subjects]
+def evaluate(rule: SubjectRule, document: Mapping[str, Any]) -> list[Subject]:
+    """Return the subjects that a rule finds in the result of `read_document`."""
+    try:
+        result = jmespath.search(rule.expression, document, _OPTIONS)
+    except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. It will never find more.
+        return []
+    values = result[: DEFAULT_LIMITS.subjects] if isinstance(result, list) else [result]
+    ids = [excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value)]
+    # An expression can join harmless values into a secret, and a subject's type can name one.
+    return [Subject(rule.subject_type, each) for each in ids if mask_subject(rule.subject_type, each) == each]
 
 
 def is_id(value: object) -> bool:
@@ -113,7 +88,7 @@ def _drop_masked(value: Any) -> Any:
             return None
         case RawJSON():
             try:
-                return json.loads(value.text, parse_float=Decimal)
+                return int(value.text) if value.text.lstrip("-").isdigit() else Decimal(value.text)
             except (ValueError, ArithmeticError):
                 return None
         case dict():

@@ -14,8 +14,8 @@ from deadletters.models.subjects import MAX_EXPRESSION_LENGTH
 from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
 from deadletters.payloads.letters import read_letters
 from deadletters.subjects import erased
-from deadletters.subjects.expressions import find_subjects, is_id
-from deadletters.subjects.rules import read_document
+from deadletters.subjects.expressions import is_id, read_document
+from deadletters.subjects.finding import find_subjects
 from queues.masking.text import mask_text
 
 SAMPLE_SIZE = 100
@@ -77,12 +77,13 @@ def preview_rule(rule: SubjectRule) -> dict[str, Any]:
     letters = DeadLetter.objects.filter(source_table=rule.source) if rule.source else DeadLetter.objects.all()
     newest = letters.order_by("-dead_lettered_at").values_list("pk", "source_table", "message_type")[:RECENT_LETTERS]
     sample = islice((pk for pk, source, message_type in newest if rule.matches(source, message_type)), SAMPLE_SIZE)
-    found = {letter.pk: find_subjects([rule], document) for letter, document in _read_documents(list(sample))}
-    found = erased.exclude_erased(found)
-    counts = Counter(subject for subjects in found.values() for subject in subjects)
+    findings = find_subjects(list(sample), [rule], seconds=SAMPLE_SECONDS)
+    erasures = erased.find_erasures(findings)
+    found = [[subject for subject in each.subjects if (each.letter_id, subject) not in erasures] for each in findings]
+    counts = Counter(subject for subjects in found for subject in subjects)
     return {
         "checked": len(found),
-        "matched": sum(map(bool, found.values())),
+        "matched": sum(map(bool, found)),
         "examples": counts.most_common(MAX_EXAMPLES),
         "has_lost_key": erased.select_unverifiable().exists(),
     }

@@ -1,11 +1,60 @@
-"""Conditions for the letters that legal holds protect. See `sql/purge.sql`."""
+"""Delete letters without passing a legal hold. `sql/purge.sql` decides which letters are held, or may be."""
 
-from django.db.models import BooleanField, Func
+from collections.abc import Sequence
+from functools import partial
+from uuid import UUID
+
+from django.db.models import BooleanField, Func, Q, UUIDField
+
+from deadletters.audit import log
+from deadletters.core.db import fetch_all
+from deadletters.models import LegalHold, Occurrence
+from deadletters.subjects import erased, scan
+from deadletters.subjects.finding import find_subjects
+from deadletters.subjects.rules import load_rules, record_settings
+from queues.models import InboxMessage
+
+RULE_SECONDS = 3
+"""How long a purge applies the subject rules. It skips the letters that they have still not seen."""
 
 # OFFSET forces a lookup by key. As a join, the view may be read in full for each letter.
-IS_LEGALLY_HELD = Func(
-    "dead_letter_id",
-    template="EXISTS (SELECT FROM deadletters_legally_held h WHERE h.dead_letter_id = %(expressions)s OFFSET 0)",
-    output_field=BooleanField(),
-)
-"""The condition that the letter in a row's `dead_letter_id` is under a legal hold."""
+_IS_IN_VIEW = "EXISTS (SELECT FROM %(view)s h WHERE h.dead_letter_id = %(expressions)s OFFSET 0)"
+_is_in = partial(Func, "dead_letter_id", template=_IS_IN_VIEW, output_field=BooleanField())
+
+# Conditions on the letter in a row's `dead_letter_id`.
+IS_LEGALLY_HELD = _is_in(view="deadletters_legally_held")
+IS_POSSIBLY_HELD = _is_in(view="deadletters_possibly_held")
+IS_PROTECTED = Q(IS_LEGALLY_HELD) | Q(IS_POSSIBLY_HELD)
+
+
+def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = False) -> dict[UUID, str]:
+    """Delete locked letters, and return the outcomes of `deadletters_purge`. The caller authorizes and audits."""
+    record_settings()
+    rules, version = load_rules()
+    if LegalHold.objects.filter(lifted_at=None, subject_type__in=[rule.subject_type for rule in rules]).exists():
+        # Also for letters that the rules have seen: a decoder may have failed then, or an erasure withheld a subject.
+        scan.save_findings(find_subjects(letter_ids, rules, seconds=RULE_SECONDS), version)
+    return dict(fetch_all("SELECT * FROM deadletters_purge(%s, %s)", [letter_ids, unblock_streams]))
+
+
+def purge_erased(letter_ids: Sequence[UUID]) -> None:
+    """Delete those of the letters just imported that failed before one of their subjects was erased.
+
+    The caller has called `lock_erasures`. A letter stays if it is held, or if the key of the erasure is missing.
+    """
+    erasures = {pk: each for pk, each in erased.find_erased_letters(letter_ids).items() if erased.is_verifiable(each)}
+    if not erasures:
+        return
+    occurrences = Occurrence.objects.filter(dead_letter__in=erasures).order_by("number")
+    hook_id = Func("dead_letter_id", "number", function="deadletters_hook_id", output_field=UUIDField())
+    hook_ids = dict(occurrences.values_list("dead_letter_id", hook_id))
+    purged = [pk for pk, outcome in purge_unless_held(list(erasures)).items() if outcome == "purged"]
+    InboxMessage.objects.filter(pk__in=[hook_ids[pk] for pk in purged]).delete()  # They quote the failures.
+    entries = ({"dead_letter_id": pk, "after": {"erasure": erasures[pk].pk}} for pk in purged)
+    log.record_many(entries, actor=log.Actor(name="erasure"), action="purge")
+
+
+def protects_occurrences(fingerprint: str) -> bool:
+    """Return True if a fingerprint's group is under a legal hold, and some failure still has that fingerprint."""
+    is_held = bool(fetch_all("SELECT 1 FROM deadletters_held_fingerprints WHERE fingerprint = %s", [fingerprint]))
+    return is_held and Occurrence.objects.filter(error_fingerprint=fingerprint).exists()

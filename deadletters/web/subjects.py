@@ -30,11 +30,13 @@ from deadletters.erasure import services as erasure
 from deadletters.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.letters import services
 from deadletters.letters.queries import counts
-from deadletters.models import RecoveryStatus, SubjectScan
+from deadletters.models import RecoveryStatus
 from deadletters.reports import subject_detail
 from deadletters.subjects import fields as subject_fields
 from deadletters.subjects import listing as subjects
+from deadletters.subjects import scan
 from deadletters.subjects.queries import get_subject_key, select_subject_letters
+from deadletters.subjects.rules import load_rules
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
@@ -44,6 +46,8 @@ from deadletters.web.common.params import allow_params
 from queues.masking.text import mask_subject
 
 MAX_NAME_LENGTH = 1_000
+MAX_UNSEEN = 10_000
+"""The letters that wait for the subject rules are counted up to this number."""
 
 
 class SubjectParams(forms.Form):
@@ -75,8 +79,9 @@ def subject_list(request: HttpRequest) -> HttpResponse:
     context: dict[str, Any] = {"filters": filters}
     if filters.is_empty and not filters.after:
         context["types"] = subjects.get_top_subjects_by_type()
-        context["scan"] = SubjectScan.objects.order_by("pk").first()
-        if not context["types"] and not context["scan"]:
+        context["unseen"] = len(scan.list_unseen(load_rules().version, MAX_UNSEEN))
+        context["has_more_unseen"] = context["unseen"] == MAX_UNSEEN
+        if not context["types"] and not context["unseen"]:
             context["suggestions"] = subject_fields.suggest_fields()
     else:
         context["page"] = subjects.get_page(filters)
@@ -178,9 +183,7 @@ def _get_context(
     filters = _get_letter_filter(subject_type, subject_id)
     notes = _get_notes_context(request, subject_type, subject_id)
     key = notes["note_key"]
-    can_erase = request.user.has_perm(permissions.PURGE) and not explain_selection_refusal(
-        request.user, permissions.PURGE, select_subject_letters(key)
-    )
+    can_erase = get_allowed_sources(request.user, permissions.PURGE).is_all
     return {
         **notes,
         "subject_type": subject_type,

@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import Any
 from uuid import UUID
 
-from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.failure import Failure, Subject
 from deadletters.common.text import safe_str
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.messages import MAX_NAME_LENGTH, Message, MessageMeta, as_uuid
@@ -18,11 +18,12 @@ MAX_HOOKED_TYPE_LENGTH = MAX_NAME_LENGTH - len(PREFIX)
 
 @dataclass(frozen=True, kw_only=True)
 class StoredBody:
-    """The unparsed payload and metadata of a dead letter."""
+    """The unparsed payload and metadata of a dead letter, and the subjects that rules find in them."""
 
     event_data: str
     metadata: str
     envelope_raw: bytes | None
+    subjects: tuple[Subject, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

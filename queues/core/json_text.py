@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -126,6 +127,19 @@ class JSONReader:
     def _stop(self) -> bool:
         self.gap = Gap.INVALID if self.is_complete and self.values < self.max_values else Gap.TOO_LARGE
         return False
+
+
+_DECODER = json.JSONDecoder(object_pairs_hook=JSONObject, parse_int=RawJSON, parse_float=RawJSON, parse_constant=str)
+
+
+def read_document(text: str, *, max_values: int, is_complete: bool = True) -> tuple[Any, Gap | None]:
+    """Return the value and the `JSONReader.gap` of a text that should hold one JSON value and nothing else."""
+    if is_complete and len(text) < max_values and text.count("[") + text.count("{") < MAX_DEPTH:
+        with suppress(ValueError):  # No limit can be reached, so the much faster standard parser gives the same value.
+            return _DECODER.decode(text), None
+    reader = JSONReader(text, max_values=max_values, is_complete=is_complete)
+    value = reader.read()
+    return value, reader.gap or (Gap.INVALID if text[reader.index :].strip(" \t\r\n") else None)
 
 
 def _get_closer(container: list[Any]) -> str:

@@ -16,7 +16,16 @@ from typing import Any, Self
 
 from deadletters.common.calls import get_linked_parameters, name_positions
 from deadletters.common.text import make_storable
-from queues.core.json_text import MAX_DEPTH, Gap, JSONObject, JSONReader, RawJSON, dump_json, join_pointer
+from queues.core.json_text import (
+    MAX_DEPTH,
+    Gap,
+    JSONObject,
+    JSONReader,
+    RawJSON,
+    dump_json,
+    join_pointer,
+    read_document,
+)
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
 WALKER_VERSION = 2
@@ -112,7 +121,14 @@ class MaskedJSON:
         return visit(self.value, "")
 
 
-def mask_json(text: str, *, is_complete: bool = True, max_steps: int = MAX_STEPS, parameters: str = "") -> MaskedJSON:
+def mask_json(
+    text: str,
+    *,
+    is_complete: bool = True,
+    max_steps: int = MAX_STEPS,
+    parameters: str = "",
+    only: Set[str] | None = None,
+) -> MaskedJSON:
     """Mask a JSON text of any size and depth. Any other text is hidden.
 
     Args:
@@ -120,15 +136,15 @@ def mask_json(text: str, *, is_complete: bool = True, max_steps: int = MAX_STEPS
         is_complete: False if `text` is only the beginning of the document.
         max_steps: The `Budget` that all its keys and values share.
         parameters: If the text is the payload of a task, the names of its positional arguments. See `common.calls`.
+        only: The keys that the caller reads, at any depth. Other members may be left out, which saves time.
     """
-    reader = JSONReader(text, max_values=MAX_VALUES, is_complete=is_complete)
-    value = reader.read()
-    if reader.gap is Gap.INVALID or (not reader.gap and text[reader.index :].strip(" \t\r\n")):
-        return MaskedJSON(None, _REASONS[Gap.INVALID])
+    value, gap = read_document(text, max_values=MAX_VALUES, is_complete=is_complete)
+    if gap is Gap.INVALID:
+        return MaskedJSON(None, _REASONS[gap])
     if isinstance(value, Gap):
         return MaskedJSON(None, _REASONS[value])
-    walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES, budget=Budget(max_steps))
-    return MaskedJSON(walker.visit_payload(value, parameters), _REASONS[reader.gap or walker.hidden_reason])
+    walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES, budget=Budget(max_steps), only=only)
+    return MaskedJSON(walker.visit_payload(value, parameters), _REASONS[gap or walker.hidden_reason])
 
 
 def mask(value: Any, parameters: str = "") -> Any:
@@ -148,6 +164,7 @@ class _Walker:
         characters: How many more characters may be examined.
         values: How many more values may be read from JSON inside strings.
         budget: How much more work the rules may do.
+        only, masked_keys: See `mask_json`. Those few keys are masked only once.
         masks: How many keys and values have been masked.
         secret_arguments: By their `id()`, the `args` and `kwargs` of tasks, with the indexes or keys of their secrets.
         linked_parameters: The parameters of the tasks whose signatures may be in the document.
@@ -156,6 +173,8 @@ class _Walker:
     characters: int
     values: int
     budget: Budget
+    only: Set[str] | None = None
+    masked_keys: dict[str, str] = field(default_factory=dict)
     masks: int = 0
     escape_level: int = 0
     hidden_reason: Gap | None = None
@@ -232,12 +251,18 @@ class _Walker:
     def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, secrets: Set[Any]) -> dict[Any, Any]:
         if self.linked_parameters:
             self.mark_signature(pairs)
-        keys = [self.visit(key, depth) for key, _ in pairs]
+        siblings = pairs
+        if self.only is not None and not self.escape_level:
+            pairs = [pair for pair in pairs if pair[0] in self.only or len(pair[0]) > _MAX_NAME_LENGTH]
+            self.masked_keys |= {key: self.visit(key, depth) for key, _ in pairs if key not in self.masked_keys}
+            keys = [self.masked_keys[key] for key, _ in pairs]
+        else:
+            keys = [self.visit(key, depth) for key, _ in pairs]
         # The rules do not get a key that is too long to examine. Its value is masked instead.
         unread = {pair[0] for key, pair in zip(keys, pairs, strict=True) if key == _describe(Gap.TOO_LARGE)}
-        items = [(key, _unwrap(value)) for key, value in pairs if key not in unread]
+        items = [(key, _unwrap(value)) for key, value in siblings if key not in unread]
         # `JSONReader` and `to_json_safe` both put this key in the place of the members that they leave out.
-        if unread or any(key == "…" and value is not Gap.INVALID for key, value in pairs):
+        if unread or any(key == "…" and value is not Gap.INVALID for key, value in siblings):
             items += _UNREAD_SIBLINGS.items()
         secret_keys = find_secret_keys(items) | _find_opaque_keys(items) | unread | secrets
 

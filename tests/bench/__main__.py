@@ -44,6 +44,7 @@ ON_REQUEST = {
     "pages": "tests.bench.pages.pages",
     "payload_search": "tests.bench.pages.payload_search",
     "retention": "tests.bench.retention.retention",
+    "subject_backfill": "tests.bench.subject_rules.subject_backfill",
     "subject_rule": "tests.bench.subject_rules.subject_rule",
 }
 BENCHMARKS = DEFAULT | ON_REQUEST

@@ -28,9 +28,11 @@ from tests.bench import service, tasks, work
 from tests.bench.harness import Bench, Sample, execute
 from tests.bench.inbox import get_peak_memory, wait_until_ready
 from tests.bench.runs import TABLES
+from tests.bench.subject_rules import use_rules
 from tests.bench.workers import Workers, celery_worker
 from tests.support.launcher import get_free_port, get_web_command, is_healthy
 
+RULES = ("args[0].number", "arguments.payload.text", "headers.id", "headers.origin", "properties.correlation_id")
 TASKS = 5_000
 TIMEOUT_SECONDS = 600
 
@@ -146,6 +148,9 @@ def client_capture(bench: Bench) -> None:
 def client_failures(bench: Bench) -> None:
     with run_dashboard() as project:
         celery_failures(bench, project)
+        run = partial(run_backlog, project, bench.size(TASKS), captures=True, is_failing=True)
+        rates = bench.measure("tasks/s", {"no rules": run, "five rules": use_rules(*RULES)(run)})
+    bench.check("five rules / no rules", rates["five rules"] / rates["no rules"], at_least=0.75)
 
 
 def client_recovery(bench: Bench) -> None:

@@ -73,3 +73,8 @@ def time_out(message):
 @handles("bench.call_dependency", max_attempts=2)
 def call_dependency(message):
     work.call_dependency(message.payload)
+
+
+@handles("bench.ChargeCard", max_attempts=1)
+def decline(message):
+    raise ValueError(f"The card of order {message.payload['order_id']} was declined.")

@@ -15,14 +15,18 @@ from uuid_utils.compat import uuid7
 
 from deadletters.models import DeadLetter
 from deadletters.sql import SNAPSHOTS
+from deadletters.subjects import scan
 from queues.models import InboxMessage
 from queues.sql import render_sql
 from tests.bench.harness import Bench, Sample, execute, timed
+from tests.bench.subject_rules import use_rules
+from tests.bench.workers import MANAGE, Workers
 
 HERE = Path(__file__).parent
 TABLES = ("wh_inbox", "wh_dead_letters", "deadletters_occurrences", "deadletters_subjects")
 DERIVED_TABLES = ("deadletters_group_deltas", "deadletters_subject_deltas", "deadletters_search_entries")
 INSTANCE_ID, LEASE_TOKEN = uuid4(), uuid4()
+RULES = ("body.order_id", "body.customer", "body.lines[0].sku", "headers.tenant", "headers.trace")
 
 REFERENCE_RATIOS = {100: 0.77, 1_000: 0.83}
 """The ratios to the hand-written statement before letters had search entries, by batch size. Moves must keep 80 %."""
@@ -39,9 +43,44 @@ def moves(bench: Bench) -> None:
         rates = bench.measure("letters/s", cases)
         bench.check(f"{ours} / hand-written", rates[ours] / rates[baseline], at_least=round(0.8 * reference, 3))
 
+    # Rules run in Python, so they are compared both with the bare statement and with all that a drainer does.
+    for name, run in {
+        "statement": partial(measure_from_empty, move_and_apply_rules, count, 100),
+        "drainer": partial(measure_drainer, count),
+    }.items():
+        plain, with_rules = bench.measure(
+            "letters/s", {name: run, f"{name}, five rules": use_rules(*RULES)(run)}
+        ).values()
+        bench.check(f"{name}, five rules / none", with_rules / plain, at_least=0.75)
 
-def move(batch: str) -> None:
-    execute("SELECT * FROM deadletters_move_batch('wh_inbox', %s, %s, 'build-1', %s)", batch, INSTANCE_ID, LEASE_TOKEN)
+
+def move_and_apply_rules(batch: str) -> None:
+    scan.apply_on_arrival([letter_id for _message_id, letter_id in move(batch)])
+
+
+def measure_drainer(count: int) -> Sample:
+    """Return the rate at which a drainer dead-letters the same messages, whose handler fails at once."""
+    empty_tables()
+    execute((HERE / "claimed_messages.sql").read_text(), count, None, None)
+    InboxMessage.objects.update(attempts=0, lease_expiry=None, started_at=None)
+    execute("VACUUM ANALYZE wh_inbox")
+    with Workers((*MANAGE, "queues", "drain", "inbox"), BENCH_LOG_LEVEL="CRITICAL") as workers:
+        workers.wait_until(lambda: not InboxMessage.objects.exists(), timeout=600, interval=0.5)
+    ((moved, duration),) = execute(
+        "SELECT count(*), max(dead_lettered_at) - min(dead_lettered_at) FROM wh_dead_letters"
+    )
+    assert moved == count
+    return Sample((count - 1) / duration.total_seconds())
+
+
+def empty_tables() -> None:
+    execute(f"TRUNCATE {', '.join(TABLES + DERIVED_TABLES)}, queues_counter_deltas, wh_arrivals CASCADE")
+
+
+def move(batch: str) -> list[tuple[Any, ...]]:
+    return execute(
+        "SELECT * FROM deadletters_move_batch('wh_inbox', %s, %s, 'build-1', %s)", batch, INSTANCE_ID, LEASE_TOKEN
+    )
 
 
 def measure_hand_written(count: int, batch_size: int) -> Sample:
@@ -60,7 +99,7 @@ def measure_hand_written(count: int, batch_size: int) -> Sample:
 
 
 def measure_from_empty(move_batch: Callable[[str], object], count: int, batch_size: int) -> Sample:
-    execute(f"TRUNCATE {', '.join(TABLES + DERIVED_TABLES)}, queues_counter_deltas, wh_arrivals CASCADE")
+    empty_tables()
     return measure_moves(move_batch, count, batch_size)
 
 

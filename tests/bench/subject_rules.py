@@ -1,21 +1,74 @@
-"""The drain rate while a new subject rule is applied to the existing letters."""
+"""The cost of applying a new subject rule to the existing letters."""
 
+import itertools
 import threading
 import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 
 from django.core.management import call_command
 from django.db import connection
 
 from deadletters import tasks
-from deadletters.models import DeadLetterSubject, SubjectRule, SubjectScan
-from deadletters.subjects.rules import restart_scan
-from queues.conf import conf
-from tests.bench.harness import Bench, Sample, execute
-from tests.bench.inbox import drain_inbox
+from deadletters.letters import search
+from deadletters.models import DeadLetter, DeadLetterSubject, SubjectRule
+from deadletters.subjects import scan
+from deadletters.subjects.rules import load_rules
+from queues.tasks import tick
+from tests.bench.harness import Bench, Sample, execute, timed
+from tests.bench.inbox import drain_inbox, wait_until_ready
+from tests.bench.workers import Workers, celery_worker
 from tests.support.seeding import seed_letters
 from tests.support.seeding.views import fill_views
+
+_numbers = itertools.count()
+
+
+@contextmanager
+def use_rules(*expressions: str) -> Iterator[None]:
+    """Add a rule for each expression, and check afterwards that each has found a subject."""
+    rules = [SubjectRule.objects.create(subject_type=f"bench{next(_numbers)}", expression=each) for each in expressions]
+    yield
+    assert all(DeadLetterSubject.objects.filter(type=rule.subject_type).exists() for rule in rules)
+    SubjectRule.objects.all().delete()
+
+
+def subject_backfill(bench: Bench) -> None:
+    """A backfill by an otherwise idle worker, from its first tick, against the same scan in a plain loop."""
+    call_command("flush", interactive=False, verbosity=0)
+    seed_letters(count=max(bench.size(50_000), 1_000), groups=100)
+    fill_views()
+
+    def measure(backfill: Callable[[], object]) -> Sample:
+        execute("VACUUM ANALYZE")
+        with use_rules("body.order_id || 'none'"):
+            seconds = timed(backfill)
+        return Sample(DeadLetter.objects.count() / seconds)
+
+    def reset() -> None:
+        scan.continue_scan(3_600)
+        tasks.roll_up_counts()
+        search.update_index(3_600)
+
+    def in_loop() -> Sample:
+        reset()
+        return measure(partial(scan.continue_scan, 3_600))
+
+    def on_worker() -> Sample:
+        def backfill() -> None:
+            version = load_rules().version
+            tick.delay()
+            workers.wait_until(lambda: not scan.list_unseen(version, 1), timeout=3_600, interval=0.2)
+
+        reset()
+        with Workers(celery_worker(processes=1)) as workers:
+            wait_until_ready(workers)
+            return measure(backfill)
+
+    rates = bench.measure("letters/s", {"plain loop": in_loop, "idle worker": on_worker})
+    bench.check("idle worker / plain loop", rates["idle worker"] / rates["plain loop"], at_least=0.5)
 
 
 def subject_rule(bench: Bench) -> None:
@@ -31,9 +84,7 @@ def subject_rule(bench: Bench) -> None:
         started, subjects = time.monotonic(), DeadLetterSubject.objects.filter(type=f"bench{len(scan_rates)}")
         try:
             while not stop.is_set():
-                next_tick = time.monotonic() + conf().poll_interval_seconds
-                if not SubjectScan.objects.exists():  # Only at a small scale.
-                    restart_scan()
+                next_tick = time.monotonic() + 1  # A busy worker polls every second.
                 for work in (tasks.apply_subject_rules, tasks.roll_up_counts, tasks.update_index):
                     work()
                 stop.wait(next_tick - time.monotonic())
@@ -45,7 +96,6 @@ def subject_rule(bench: Bench) -> None:
     def drain_during_scan() -> Sample:
         SubjectRule.objects.all().delete()
         SubjectRule.objects.create(subject_type=f"bench{len(scan_rates)}", expression="body.order_id || 'none'")
-        restart_scan()
         stop = threading.Event()
         with ThreadPoolExecutor() as pool:
             ticking = pool.submit(tick_until, stop)

@@ -4,7 +4,7 @@ import pytest
 from django.urls import reverse
 from playwright.sync_api import expect
 
-from deadletters.subjects import rules as subject_rules
+from deadletters.subjects import scan
 from tests.support.browser import PHONE, find_accessibility_problems, find_overflow, sign_in
 from tests.support.factories import create_letter
 
@@ -22,7 +22,7 @@ def test_suggested_field_becomes_a_subject_without_a_reload(open_page, lead):
     assert not find_accessibility_problems(page)
     page.get_by_role("button", name="Create rule").click()
     expect(page.get_by_role("progressbar")).to_be_visible()
-    subject_rules.continue_scan()
+    scan.continue_scan()
 
     expect(page.get_by_role("region", name="order").get_by_role("link", name="42")).to_be_visible()
     expect(page.get_by_role("progressbar")).to_have_count(0)

@@ -29,7 +29,6 @@ from deadletters.connectors.importing.sightings import Side, Sightings
 from deadletters.connectors.receipts import IssuedToken
 from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
-from deadletters.subjects.expressions import add_subjects
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause
@@ -113,14 +112,6 @@ class RowBuilder:
         if parameters := get_parameters({"parameters": message.parameters}):
             metadata["parameters"] = parameters
         failure, fingerprint = self.prepare_failure(message)
-        failure = add_subjects(
-            failure,
-            source=name,
-            message_type=message.type,
-            body=message.body,
-            metadata=metadata,
-            worker_view=worker_view,
-        )
 
         destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):

@@ -28,6 +28,7 @@ from deadletters.connectors.receipts import find_tokens
 from deadletters.core import wakeups
 from deadletters.core.db import fetch_all
 from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RemoteSource
+from deadletters.subjects import erased, holds, scan
 from queues import hooks
 from queues.store.arrays import uuid_array
 
@@ -69,6 +70,10 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     _add_warning((results[index].dead_letter_id for index in _find_succeeded(connector, arrivals)), SUCCESS_WARNING)
     if not connector.kind.is_trusted:
         _add_warning((results[index].dead_letter_id for index in _find_broker_copies(arrivals)), COPY_WARNING)
+
+    letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
+    scan.apply_on_arrival(letter_ids)
+    holds.purge_erased(letter_ids)
 
     counts = Counter(result.outcome for result in results.values())
     if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:
@@ -116,6 +121,7 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
 
 def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> None:
     """Keep other transactions from storing the same messages. Call it before locking any letter."""
+    erased.lock_erasures(is_shared=True)
     with connection.cursor() as cursor:
         cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
         # A broker can have the same task as any worker, but the workers of two sources have nothing in common.

@@ -27,6 +27,7 @@ from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads import celery_tasks, editable_json
 from deadletters.payloads.editable_json import DiffLine, Secret
 from deadletters.payloads.letters import mask_letter
+from deadletters.subjects import scan
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.json_text import dump_json
@@ -272,6 +273,7 @@ def save_version(
             [dead_letter_id, *content, restore, actor.name, reason],
         )
         (version,) = cursor.fetchone()
+    scan.apply_on_arrival([dead_letter_id])
 
     after = {"version": version, "bytes": letters.values_list("envelope_bytes", flat=True).get()}
     if restore is not None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
 
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import Case, QuerySet, When
 from django.db.models.functions import Greatest
 from django.utils.translation import gettext as _
@@ -19,7 +19,7 @@ from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import clean_reason
 from deadletters.models import DeadLetter, RecoveryStatus
-from deadletters.subjects.rules import select_rules_that_may_hold
+from deadletters.subjects.holds import purge_unless_held
 from queues import wakeups
 from queues.core.sources import SOURCES
 from queues.store.controls import database_now
@@ -30,7 +30,7 @@ MAX_PURGED = 1_000
 SKIP_REASONS = {
     "recovering": gettext_noop("a recovery is in progress"),
     "legal_hold": gettext_noop("it is under a legal hold"),
-    "rules_pending": gettext_noop("a subject rule that is still being applied may bring it under a legal hold"),
+    "rules_pending": gettext_noop("a legal hold may cover it, and its subjects or its group are not known yet"),
     "blocks_stream": gettext_noop("it blocks a stream, which must be unblocked as well"),
     "not_permitted": gettext_noop("your permission does not cover its source"),
     "gone": gettext_noop("there is no such letter"),
@@ -93,12 +93,8 @@ def purge_letters(
     outcomes = {letter.pk: status for letter in letters if (status := ACTIONS["purge"].get_blocking_status(letter))}
     sources = get_allowed_sources(user, ACTIONS["purge"].permission)
     outcomes |= {letter.pk: "not_permitted" for letter in letters if letter.source_table not in sources}
-    if select_rules_that_may_hold().exists():
-        outcomes = {letter.pk: "rules_pending" for letter in letters} | outcomes
     allowed = [letter_id for letter_id in ids if letter_id not in outcomes]
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT dead_letter_id, outcome FROM deadletters_purge(%s, %s)", [allowed, unblock_streams])
-        outcomes |= dict(cursor.fetchall())
+    outcomes |= purge_unless_held(allowed, unblock_streams=unblock_streams)
     purged = [letter for letter in letters if outcomes[letter.pk] == "purged"]
 
     # Audit entries cannot be deleted, so they must not contain the payload or the error.

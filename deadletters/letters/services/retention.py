@@ -35,16 +35,16 @@ from deadletters.models import (
     DeadLetterPayload,
     DeadLetterSubject,
     Disposition,
-    Erasure,
     Note,
     Occurrence,
     OperatorAction,
     RecoveryStatus,
     RecoveryToken,
 )
-from deadletters.subjects import erased
-from deadletters.subjects.holds import IS_LEGALLY_HELD
-from deadletters.subjects.rules import select_rules_that_may_hold
+from deadletters.subjects import erased, scan
+from deadletters.subjects.finding import find_subjects
+from deadletters.subjects.holds import IS_LEGALLY_HELD, purge_unless_held
+from deadletters.subjects.rules import load_rules
 from queues.store.controls import database_now
 
 ACTOR = log.Actor(name="retention")
@@ -72,7 +72,6 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
     """Return the letters that retention may delete, by the status names in RETENTION_DAYS.
 
     The period starts when a letter was closed, or when it was restored from an archive, on the database clock.
-    No letter expires while a subject rule that is still being applied could bring it under a legal hold.
     """
     now = database_now()
     expired = {}
@@ -87,7 +86,6 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
             .exclude(operator_disposition=Disposition.HOLD_INDEFINITELY)
             .exclude(Exists(restored))
             .exclude(IS_LEGALLY_HELD)
-            .exclude(Exists(select_rules_that_may_hold()))
         )
         if STATUSES[status] == RecoveryStatus.PERMANENTLY_FAILED:
             # A policy may have given up a letter just before its group was held.
@@ -130,8 +128,7 @@ def _archive_and_delete(letter_ids: Sequence[UUID], status: str, actor: log.Acto
     lines = {pk: f"{line}\n".encode() for pk, line in fetch_all(sql, [letter_ids, ARCHIVE_VERSION])} if alias else {}
     costs = {pk: estimate_cost(line) for pk, line in lines.items()}
     letter_ids = [pk for pk in letter_ids if costs.get(pk, 0) <= MAX_COST]  # The others could not be restored.
-    outcomes = fetch_all("SELECT dead_letter_id, outcome FROM deadletters_purge(%s)", [letter_ids])
-    deleted = [letter_id for letter_id, outcome in outcomes if outcome == "purged"]
+    deleted = [letter_id for letter_id, outcome in purge_unless_held(letter_ids).items() if outcome == "purged"]
     if not deleted:
         return 0
     details: dict[str, Any] = {"status": status, "letters": len(deleted)}
@@ -161,8 +158,8 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
     """
     actor = log.authorize(user, permissions.PURGE)
     counts = Counter(restored=0, skipped=0)
-    erased.lock_erasures(is_restoring=True)
-    has_erasures = Erasure.objects.exists()
+    erased.lock_erasures(is_shared=True)
+    rules, rules_version = load_rules()
     try:
         for _number, content in read_lines(file):
             line = content.decode()
@@ -176,14 +173,17 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             if version > ARCHIVE_VERSION:
                 message = f"The archive has the newer format version {version}. Upgrade Deadletters to restore it."
                 raise ValidationError(message, code="unknown_archive_version")
-            if has_erasures and erased.was_erased(line):
-                counts["erased"] += 1
-                continue
             defaults = json.dumps(_get_defaults(), default=str)
-            ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
+            with transaction.atomic():
+                ((letter_id,),) = fetch_all("SELECT deadletters_restore_letter(%s, %s)", [line, defaults])
+                if letter_id and _was_erased(letter_id):
+                    transaction.set_rollback(True)
+                    counts["erased"] += 1
+                    continue
             if letter_id and not has_facts:
                 legacy_facts.complete_letters(connection, letter_id)
             if letter_id:
+                scan.save_findings(find_subjects([letter_id], rules), rules_version)
                 log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
             counts["restored" if letter_id else "skipped"] += 1
     except UnreadableFile as error:
@@ -194,6 +194,18 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
         message = f"The file is not a valid archive at letter {counts.total() + 1} ({type(error).__name__})."
         raise ValidationError(message, code="invalid_archive") from error
     return counts
+
+
+def _was_erased(letter_id: UUID) -> bool:
+    erasure = erased.find_erased_letters([letter_id]).get(letter_id)
+    if erasure and not erased.is_verifiable(erasure):
+        message = (
+            f"The archive may contain a subject that was erased on {erasure.started_at:%Y-%m-%d}, and the key of that"
+            f" erasure ({erasure.key_id}) is no longer in the settings. Add the SECRET_KEY or erasure key of that time"
+            " to ERASURE_KEYS. Nothing was restored."
+        )
+        raise ValidationError(message, code="missing_erasure_key")
+    return erasure is not None
 
 
 def _get_defaults() -> dict[str, dict[str, Any]]:

@@ -8,6 +8,7 @@ from django.core.management.base import CommandError
 from django.template.defaultfilters import pluralize
 from tqdm import tqdm
 
+from deadletters.common.text import escape_controls
 from deadletters.core.exceptions import error_message
 from deadletters.erasure.reports import ErasureReport
 from deadletters.erasure.services import CONFLICTS, erase_subject, preview_erasure
@@ -62,6 +63,10 @@ def _describe(report: ErasureReport) -> Iterator[str]:
     yield f"{verb} {report.letters:,} dead letter{pluralize(report.letters)} and the copies of their contents."
     for label, count in report.labelled_copies:
         yield f"{count:>9,}  {label}"
+    if report.other_subjects:
+        yield "The letters are also about other subjects, whose work is deleted with them. These include:"
+    for other in report.other_subjects:
+        yield escape_controls(f"{other['letters']:>9,}  {other['type']}:{other['id']}")
     yield "Will keep:" if report.state == "preview" else "Kept:"
     for kept in report.kept:
         count_text = "-" if kept.count is None else f"{kept.count:,}"

@@ -24,6 +24,7 @@ from deadletters.models.subjects import MAX_PATTERN_LENGTH, MAX_TYPE_LENGTH
 from deadletters.payloads.letters import with_contents
 from deadletters.subjects import fields as subject_fields
 from deadletters.subjects import rules as subject_rules
+from deadletters.subjects.expressions import read_document
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.params import allow_params
@@ -46,7 +47,7 @@ class SubjectRuleForm(ActionForm):
 
     def __init__(self, data: Any, *, letter: DeadLetter, user: Any) -> None:
         super().__init__(data)
-        self.values = subject_fields.list_fields(subject_rules.read_document(letter))
+        self.values = subject_fields.list_fields(read_document(letter))
         self.scopes: dict[str, dict[str, str]] = {}
         source, name = letter.source_table, letter.message_type
         labels: dict[str, Any] = {}

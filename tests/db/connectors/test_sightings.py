@@ -19,8 +19,8 @@ from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
 from deadletters.connectors.registry import get_connectors
 from deadletters.groups.refingerprint import update_groups
-from deadletters.letters.services import edit
-from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus
+from deadletters.letters.services import edit, purge_letters
+from deadletters.models import DeadLetter, FailureGroup, LegalHold, RecoveryStatus, SubjectRule
 from queues import Failure, Subject
 from tests.support.connectors import build_message, recover_and_drain
 
@@ -194,3 +194,24 @@ def test_concurrent_reports_give_one_letter(connectors):
         list(pool.map(store, connectors))
 
     assert list(DeadLetter.objects.values_list("error_text", "occurrence_count")) == [(ERROR.text, 1)] * 10
+
+
+def test_legal_hold_on_the_group_of_the_brokers_error_outlasts_the_workers_report(lead):
+    report("queue")
+    update_groups()
+    LegalHold.objects.create(group_id=FailureGroup.objects.get().pk, reason="lawsuit", placed_by="lea")
+
+    report("worker")
+
+    assert purge_letters(user=lead, dead_letter_ids=[DeadLetter.objects.get().pk], reason="x").purged == 0
+
+
+def test_argument_stops_being_a_subject_when_the_worker_names_it_as_a_secret():
+    SubjectRule.objects.create(subject_type="first", expression="args[0]")
+    report("queue", args="hunter2")
+    subjects = DeadLetter.objects.get().subjects.filter(type="first")
+    assert subjects.exists()
+
+    report("worker", args="hunter2", parameters="password")
+
+    assert not subjects.exists()

@@ -9,10 +9,12 @@ import pytest
 from django.contrib.auth.models import Group, Permission, User
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import connection
+from django.urls import reverse
 from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.alerts.services import check_rules
+from deadletters.connectors.importing.storage import store_messages
 from deadletters.erasure import steps
 from deadletters.erasure.services import erase_subject, preview_erasure
 from deadletters.filters import LetterFilter
@@ -37,6 +39,7 @@ from deadletters.models import (
     SavedView,
     SourceLimit,
     SubjectCount,
+    SubjectRule,
 )
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import services as runs
@@ -44,8 +47,9 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.reports.saved_views import create_view
 from deadletters.subjects.queries import get_subject_key
-from queues import Subject, Terminal, attribute, handles, send
+from queues import Failure, Subject, Terminal, attribute, handles, send
 from queues.models import (
+    DeadLetterSubscription,
     DeliveryLogEntry,
     Destination,
     DueWork,
@@ -59,7 +63,7 @@ from queues.testing import drain
 from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.catalogue import find_in_database
-from tests.support.connectors import create_worker
+from tests.support.connectors import build_message, configure_memory_connector, create_worker
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_concurrently, run_in_lock_order
@@ -125,8 +129,7 @@ def spread_subject(lead, settings, subject_id):
     tasks.roll_up_counts()
     check_rules()
     create_letter(subjects=[("customer", subject_id)], error=f"mail to {NAME} bounced", envelope_raw=mention.encode())
-    former = create_letter(subjects=[("order", "7")], occurrence_count=2, payload=json.dumps({"name": NAME}))
-    former.occurrences.filter(number=1).update(failure_detail={"subjects": [{"type": "customer", "id": subject_id}]})
+    create_letter(subjects=[("customer", subject_id), ("order", "7")], payload=json.dumps({"name": NAME}))
     other = create_letter(error="KeyError: unrelated")
     tasks.roll_up_counts()
     AlertRule.objects.create(name="Summary", kind="new_group", channel="chat")
@@ -404,22 +407,66 @@ def test_command_erases_nothing_without_subject_comment_confirmation_and_permiss
     assert (DeadLetter.objects.count(), Erasure.objects.count()) == (1, 0)
 
 
-def test_limited_user_leaves_what_is_shared_with_other_teams(lead):
+def test_user_who_is_limited_to_some_sources_cannot_erase():
     user = create_purger(["wh_inbox"])
     create_letter(subjects=CUSTOMER)
-    other = create_letter(subjects=CUSTOMER, source_table="wh_outbox")
-    for name in (EMAIL, "not-a-subject"):
-        create_view(user=lead, name=name[:3], query=urlencode({"q": name}), is_shared=True)
 
-    report = erase(user)
-    erase(user, "not-a-subject")
+    with pytest.raises(PermissionDenied):
+        preview_erasure(user=user, subject_type="customer", subject_id=EMAIL)
+    with pytest.raises(PermissionDenied):
+        erase(user)
 
-    assert (report.letters, get_kept(report)) == (1, {"not_permitted": 1, "not_searched": None})
-    assert (list(DeadLetter.objects.all()), SavedView.objects.count()) == ([other], 2)
 
-    services.purge_letters(user=lead, dead_letter_ids=[other.pk], reason="x")
-    erase(user)
-    assert SavedView.objects.count() == 1
+def test_preview_names_the_other_subjects_that_lose_letters(lead, client):
+    client.force_login(lead)
+    secret = uuid4().hex
+    create_letter(subjects=[*CUSTOMER, ("api_key", secret), ("customer", "birch")])
+    hold(dead_letter_id=create_letter(subjects=[*CUSTOMER, ("customer", "cedar")]).pk)
+    subject = {"type": "customer", "id": EMAIL}
+
+    others = APIClient("Leads").post("subjects/erasure/", subject).json()["other_subjects"]
+    page = client.get(reverse("deadletters:subject_erase"), subject).content.decode()
+    output = shell.run("erase", "--subject", f"customer:{EMAIL}", "--dry-run").out
+
+    assert others[0] == {"type": "customer", "id": "birch", "letters": 1}
+    for text in (str(others), page, output):
+        assert [value in text for value in ("birch", "cedar", secret)] == [True, False, False]
+
+
+@pytest.mark.parametrize("is_named", [True, False], ids=["named", "rule"])
+def test_late_report_of_an_earlier_failure_does_not_bring_the_subject_back(lead, settings, is_named):
+    memory = configure_memory_connector(settings, SUBJECT_RULES=[{"subject": "customer", "id": "body.to"}])
+    failure = Failure(message=NAME, subjects=(Subject("customer", EMAIL),) * is_named)
+    fields = {"failure": failure, "body": json.dumps({"cc" if is_named else "to": EMAIL}).encode()}
+    late = build_message(failed_at=timezone.now(), **fields)
+    DeadLetterSubscription.objects.create(message_type=late.type)
+    erase(lead)
+
+    store_messages(memory, [late])
+
+    assert find_in_database(EMAIL, NAME) == set()
+    assert OperatorAction.objects.filter(action="purge").count() == 1
+    assert memory.add(failed_at=timezone.now(), **fields).subjects.get().id == EMAIL
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda: hold(subject_type="order", subject_id="42"),
+        lambda: Erasure.objects.update(key_id="lost", digest="unknown"),
+        lambda: Erasure.objects.update(sources=["wh_inbox"]),
+    ],
+    ids=["held", "lost key", "other source"],
+)
+def test_late_report_is_kept_unless_the_erasure_would_have_deleted_it(lead, settings, change):
+    memory = configure_memory_connector(settings, SUBJECT_RULES=[{"subject": "order", "id": "body.order_id"}])
+    late = build_message(failed_at=timezone.now())
+    erase(lead, "42", "order")
+    change()
+
+    store_messages(memory, [late])
+
+    assert DeadLetter.objects.exists()
 
 
 def test_report_does_not_confirm_a_guess_at_a_masked_value():
@@ -517,7 +564,8 @@ def test_archive_restores_only_what_failed_after_the_erasure(lead, archive):
 
     report = erase(lead)
     legal_hold.delete()
-    new = create_letter(subjects=CUSTOMER, **recovered)
+    Erasure.objects.update(started_at=timezone.now() - timedelta(days=3))
+    new = create_letter(subjects=CUSTOMER, dead_lettered_at=timezone.now() - timedelta(days=2), **recovered)
     after = archive()
 
     assert [kept.count for kept in report.kept if kept.code == "archives"] == [1]
@@ -525,6 +573,17 @@ def test_archive_restores_only_what_failed_after_the_erasure(lead, archive):
     assert find_in_database(EMAIL) == set()
     assert restore(after) == (1, 1)
     assert DeadLetter.objects.get(subjects__id=EMAIL) == new
+
+
+def test_restored_letters_get_the_subjects_of_newer_rules_unless_those_were_erased(lead, archive):
+    for order in (42, 43):
+        create_letter(payload=json.dumps({"order_id": order}), status=RecoveryStatus.RECOVERED)
+    name = archive()
+    SubjectRule.objects.create(subject_type="order", expression="body.order_id")
+    erase(lead, "42", "order")
+
+    assert restore(name) == (1, 1)
+    assert DeadLetter.objects.get().subjects.get().id == "43"
 
 
 def test_archive_is_refused_without_the_key_of_an_erasure(lead, archive, settings):

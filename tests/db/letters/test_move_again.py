@@ -189,7 +189,7 @@ def test_message_of_a_purged_letter_reuses_its_id():
     assert move_with_sql(insert_row("wh_inbox", dead_letter_id=gone)) == gone
 
 
-def test_subjects_come_from_the_latest_failure_that_has_any(sql):
+def test_letter_keeps_the_subjects_of_all_its_failures(sql):
     detail = json.dumps({"subjects": [{"type": "order", "id": "42"}]})
     letter_id = move_with_sql(insert_row("wh_inbox", failure_detail=detail))
     recover(letter_id, "ann")
@@ -199,7 +199,7 @@ def test_subjects_come_from_the_latest_failure_that_has_any(sql):
     recover(letter_id, "ann")
     sql("UPDATE wh_inbox SET failure_detail = %s", detail.replace("42", "43"))
     move_with_sql(DeadLetter.objects.get().source_id)
-    assert [subject.id for subject in DeadLetterSubject.objects.all()] == ["43"]
+    assert [subject.id for subject in DeadLetterSubject.objects.order_by("position")] == ["42", "43"]
 
 
 def test_new_failure_clears_the_previous_retry_time(sql):

@@ -12,7 +12,6 @@ from django.db import DatabaseError, connection, transaction
 import deadletters
 from deadletters.audit.log import Actor, record
 from deadletters.core.db import fetch_all
-from deadletters.core.rights import AllowedSources
 from deadletters.erasure.copies import Copies
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.services import erase_subject
@@ -35,7 +34,7 @@ def dump(*tables):
 
 
 def erase_texts(subject_type, subject_id):
-    return Copies(Mentions(subject_type, subject_id), AllowedSources(None)).erase_audit_texts(AuditText.objects.all())
+    return Copies(Mentions(subject_type, subject_id)).erase_audit_texts(AuditText.objects.all())
 
 
 def assert_is_erased(minimum):

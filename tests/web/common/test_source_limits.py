@@ -151,7 +151,7 @@ def test_limit_without_sources_allows_none(stranger):
 
 # `test_audited.py` checks that REQUEST_BUILDERS has every URL that changes anything.
 WITHOUT_SOURCES = {"saved_view_create", "saved_view_update"}
-NEED_EVERY_SOURCE = {"source_add"}
+NEED_EVERY_SOURCE = {"subject_erase", "source_add"}
 
 
 @pytest.mark.parametrize("name", [name for name in REQUEST_BUILDERS if name not in WITHOUT_SOURCES])
@@ -210,7 +210,7 @@ def test_api_operation_needs_its_permission_for_the_source():
     assert {name for name, _method in changing - set(requests) if not name.startswith("worker")} == {"receipts"}
     assert get_denied() == (set(requests), True)
     join(api.user, [INBOX, "shop"])
-    assert get_denied() == (set(), False)
+    assert get_denied() == ({("subject_erasure", "POST")}, False)
 
 
 def test_admin_changes_no_row_of_another_source(signed_in):

@@ -26,10 +26,9 @@ from deadletters.models import (
     SourceLimit,
     SubjectCount,
     SubjectRule,
-    SubjectScan,
 )
 from deadletters.reports.common_attributes import get_report
-from deadletters.subjects import rules as subject_rules
+from deadletters.subjects import scan
 from deadletters.subjects.fields import guess_subject_type
 from queues import periodic
 from tests.support.admin_rows import admin_url
@@ -64,8 +63,7 @@ def get_subjects(letter):
 
 def add_rule(**values):
     rule = SubjectRule.objects.create(**RULE | values)
-    subject_rules.restart_scan()
-    subject_rules.continue_scan()
+    scan.continue_scan()
     return rule
 
 
@@ -88,14 +86,14 @@ def test_rule_from_a_letter_is_previewed_audited_and_applied_to_old_and_new_lett
 
     (state,) = periodic.get_states([work for work in tasks.list_work() if work.name == "apply subject rules"])
     assert state.is_needed
-    subject_rules.continue_scan()
+    scan.continue_scan()
     assert [get_subjects(each) for each in (letter, by_keyword, other_type)] == [["order 42"], ["order 43"], []]
     result = page.get(reverse(SUBJECTS))
     assert (len(select(result, "a.subject")), select(result, "progress")) == (2, [])
     assert OperatorAction.objects.get(action="subject_rule_added").after["expression"] == "arguments.order_id"
 
     new = create_task([45], parameters="order_id")
-    search.update_index()
+    scan.continue_scan()
     assert get_subjects(new) == ["order 45"]
 
 
@@ -105,7 +103,7 @@ def test_every_offered_field_finds_its_value(page):
     for field in select(page.get(get_form_url(letter)), "[name=expression]"):
         assert page.post(get_form_url(letter), {**FORM, "expression": field["value"]}).status_code == 302
 
-    subject_rules.continue_scan()
+    scan.continue_scan()
 
     assert set(get_subjects(letter)) == {f"order {value}" for value in (1, "x", "t", 10**30, 1.1, "h")}
 
@@ -122,28 +120,20 @@ def test_suggestion_leads_to_a_preview(page):
 
 
 def test_scan_resumes_after_each_batch_and_restarts_after_a_change(page, monkeypatch):
-    monkeypatch.setattr(subject_rules, "BATCH_SIZE", 2)
+    monkeypatch.setattr(scan, "BATCH_SIZE", 2)
     letters = [create_letter() for _ in range(3)]
     SubjectRule.objects.create(**RULE)
-    subject_rules.restart_scan()
 
-    subject_rules.continue_scan(0)
-    bar = select_one(page.get(reverse(SUBJECTS)), "progress")
-    assert (bar["value"], bar["max"]) == ("1", "3")
-    subject_rules.continue_scan(0)
+    scan.continue_scan(0)
+    assert page.get(reverse(SUBJECTS)).context["unseen"] == 2
+    scan.continue_scan(0)
     assert sum(letter.subjects.count() for letter in letters) == 2
 
     page.post(admin_url(SubjectRule, "change", SubjectRule.objects.get().pk), {**RULE, "subject_type": "cart"})
-    subject_rules.continue_scan()
+    scan.continue_scan()
     assert [get_subjects(letter) for letter in letters] == [["cart 42"]] * 3
     assert list(SubjectCount.objects.values_list("type", "n")) == [("cart", 3)]
-    assert not SubjectScan.objects.exists()
-
-
-def test_outdated_rules_write_nothing():
-    letter, outdated = create_letter(), [SubjectRule(pk=1, **RULE)]
-
-    assert (subject_rules.apply_rules([letter.pk], outdated), get_subjects(letter)) == (set(), [])
+    assert not select(page.get(reverse(SUBJECTS)), "progress")
 
 
 def test_deleting_a_rule_removes_only_the_subjects_that_nothing_else_needs(page):
@@ -154,7 +144,7 @@ def test_deleting_a_rule_removes_only_the_subjects_that_nothing_else_needs(page)
     LegalHold.objects.create(subject_type="order", subject_id="7", reason="audit", placed_by="lea")
 
     page.post(admin_url(SubjectRule, "delete", rule.pk), {"post": "yes"})
-    subject_rules.continue_scan()
+    scan.continue_scan()
 
     assert list(map(get_subjects, (named, plain, held, shared))) == [["order 42"], [], ["order 7"], ["order 8"]]
 
@@ -189,7 +179,7 @@ def test_erased_subject_comes_back_only_with_a_new_letter(lead):
     old, other = create_letter(), create_letter(payload='{"order_id": 7}')
     report = erase_subject(user=lead, subject_type="order", subject_id="42", reason="request", seconds=60)
     assert report.state == "finished"
-    new = create_letter()
+    new = create_letter(dead_lettered_at=timezone.now())
 
     add_rule()
     assert list(map(get_subjects, (old, other, new))) == [[], ["order 7"], ["order 42"]]
@@ -218,20 +208,16 @@ def test_erasure_finds_a_letter_that_is_not_indexed_yet(lead):
     assert not DeadLetter.objects.exists()
 
 
-@pytest.mark.parametrize("is_scanning", [True, False], ids=["scan", "backlog"])
-def test_erasure_does_not_start_before_the_rules_of_its_type_are_applied(lead, monkeypatch, is_scanning):
+def test_erasure_does_not_start_before_the_rules_of_its_type_are_applied(lead, monkeypatch):
     add_rule()
     create_letter()
-    if is_scanning:
-        subject_rules.restart_scan()
-    else:
-        monkeypatch.setattr(subject_rules, "MAX_PENDING", 0)
+    monkeypatch.setattr("deadletters.erasure.services.MAX_UNSEEN", 0)
     request = {"user": lead, "subject_id": "42", "reason": "request", "seconds": 60}
 
     with pytest.raises(ValidationError, match="still being applied"):
         erase_subject(subject_type="order", **request)
     assert erase_subject(subject_type="customer", **request).state == "finished"
-    subject_rules.continue_scan()
+    scan.continue_scan()
     search.update_index()
     assert erase_subject(subject_type="order", **request).letters == 1
 
@@ -260,12 +246,11 @@ def test_deletion_waits_for_a_rule_that_may_bring_letters_under_a_legal_hold(set
         recovery_status=RecoveryStatus.RECOVERED, dead_lettered_at=long_ago, recovered_at=long_ago
     )
     LegalHold.objects.create(subject_type="order", subject_id="42", reason="audit", placed_by="lea")
-    subject_rules.restart_scan()
     SubjectRule.objects.create(**RULE)
 
     list(retention.delete_expired(seconds=60))
     assert purge_letters(user=create_user("purger", "Leads"), dead_letter_ids=[held.pk], reason="tidy").purged == 0
-    subject_rules.continue_scan()
+    scan.continue_scan()
     list(retention.delete_expired(seconds=60))
 
     assert list(DeadLetter.objects.all()) == [held]
@@ -280,7 +265,7 @@ def test_team_manages_only_the_rules_of_its_sources(page):
     assert page.post(get_form_url(own), {**FORM, "scope": "source"}).status_code == 302
     change_url = admin_url(SubjectRule, "change", SubjectRule.objects.get().pk)
     assert page.post(change_url, {**RULE, "source": ""}).status_code == 403
-    subject_rules.continue_scan()
+    scan.continue_scan()
     assert (get_subjects(own), get_subjects(foreign)) == (["order 42"], [])
 
 

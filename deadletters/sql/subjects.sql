@@ -1,0 +1,127 @@
+-- Store the subjects of letters.
+--
+-- The subjects_version of a letter's search entry says which subject rules have seen the letter. It is one of:
+--     ''                  no rule has. This is also the version of an empty list of rules, which needs no scan.
+--     a version           see deadletters_rules_version.
+--     a version and '!'   those rules failed on the letter. The scan does not try them again.
+--     '0'                 the letter has changed since, or was left for the scan.
+
+-- Returns a hash of all subject rules. The arguments are the columns of deadletters_subject_settings. Takes no locks.
+CREATE FUNCTION deadletters_rules_version(p_digest text, p_subject_types text[]) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN (SELECT CASE WHEN count(*) > 0 OR cardinality(p_subject_types) > 0
+                        THEN left(md5(concat(p_digest, string_agg(r::text, '' ORDER BY r.id))), 12) ELSE '' END
+              FROM deadletters_subject_rules r);
+END $$;
+
+-- Returns the first fields of subjects.finding.Finding for each letter that exists. They are followed by the contents
+-- that payloads.letters.with_contents selects, cut off at p_length, unless the letter is stored larger than that.
+-- A drainer calls this for each failure, where building and planning that query would cost more than the move.
+-- Takes no locks.
+CREATE FUNCTION deadletters_read_for_rules(p_letters uuid[], p_length integer) RETURNS TABLE (
+    letter_id uuid, source text, message_type text, failed_at timestamptz, precedes_erasure boolean,
+    occurrence_count integer, edited_version integer, reset_at timestamptz,
+    payload_start bytea, metadata_start text, parameters text, worker_view text
+) LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN QUERY
+    SELECT l.dead_letter_id, l.source_table, l.message_type, l.dead_lettered_at,
+           (l.dead_lettered_at <= (SELECT e.started_at FROM deadletters_erasures e ORDER BY e.id DESC LIMIT 1)) IS TRUE,
+           l.occurrence_count, l.edited_version,
+           (SELECT e.reset_at FROM deadletters_search_entries e WHERE e.dead_letter_id = l.dead_letter_id), contents.*
+      FROM unnest(p_letters) AS p(id)
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = p.id LIMIT 1) l
+      LEFT JOIN LATERAL (
+           SELECT coalesce(substr(l.envelope_raw, 1, p_length), convert_to(
+                      deadletters_json_start(coalesce(l.envelope -> 'event_data', l.envelope), p_length), 'UTF8')),
+                  deadletters_json_start(l.metadata, p_length), coalesce(left(l.metadata ->> 'parameters', p_length), ''),
+                  CASE WHEN l.envelope_raw IS NOT NULL THEN left(l.envelope ->> 'decoded', p_length) END
+            WHERE pg_column_size(l.envelope) + pg_column_size(l.metadata) < p_length OFFSET 0) contents ON true;
+END $$;
+
+-- Adds the first 1,000 subjects of each failure after those of the letter's earlier failures, without duplicates.
+-- A subject that a rule has found becomes the failure's, so that it outlasts the rule.
+--
+-- p_failures: array of {dead_letter_id, is_new, failure_detail}, one per letter. Locks: the subjects.
+CREATE FUNCTION deadletters_write_subjects(p_failures jsonb) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_existing uuid[] := ARRAY(
+        SELECT f.dead_letter_id FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean)
+         WHERE f.is_new IS NOT TRUE);
+BEGIN
+    IF cardinality(v_existing) > 0 THEN
+        DELETE FROM deadletters_subjects s
+         WHERE s.dead_letter_id = ANY (v_existing) AND s.position >= {{rule_position}} AND ((s.dead_letter_id, s.type, s.id) IN (
+               SELECT f.dead_letter_id, n.type, n.id
+                 FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, failure_detail jsonb),
+                      deadletters_named_subjects(f.failure_detail) n)) IS TRUE;  -- One hashed subquery, not a join.
+    END IF;
+    INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
+    SELECT f.dead_letter_id, min(stored.position + n.number), n.type, n.id, deadletters_subject_key(n.type, n.id)
+      FROM jsonb_to_recordset(p_failures) AS f(dead_letter_id uuid, is_new boolean, failure_detail jsonb)
+     CROSS JOIN LATERAL (
+           SELECT coalesce(max(s.position), 0) AS position, array_agg(s.subject_key) AS keys FROM deadletters_subjects s
+            WHERE f.is_new IS NOT TRUE AND s.dead_letter_id = f.dead_letter_id AND s.position < {{rule_position}}) stored
+     CROSS JOIN LATERAL deadletters_named_subjects(f.failure_detail) n
+     WHERE (stored.keys IS NULL OR deadletters_subject_key(n.type, n.id) <> ALL (stored.keys))
+       AND stored.position + n.number < {{rule_position}}
+     GROUP BY f.dead_letter_id, n.type, n.id;
+END $$;
+
+-- Returns the first 1,000 subjects in a failure_detail, numbered from 1. Malformed ones are left out.
+CREATE FUNCTION deadletters_named_subjects(p_detail jsonb) RETURNS TABLE (number bigint, type text, id text)
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT s.number, s.subject ->> 'type', s.subject ->> 'id'
+      FROM jsonb_array_elements(CASE WHEN jsonb_typeof(p_detail -> 'subjects') = 'array' THEN p_detail -> 'subjects' END)
+           WITH ORDINALITY AS s(subject, number)
+     WHERE s.number <= 1000 AND s.subject ->> 'type' IS NOT NULL AND s.subject ->> 'id' IS NOT NULL
+$$;
+
+-- Returns true if a subject is under a legal hold. Takes no locks.
+CREATE FUNCTION deadletters_is_subject_held(p_type text, p_id text) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (SELECT FROM deadletters_legal_holds h
+                    WHERE h.lifted_at IS NULL AND h.subject_type = p_type AND h.subject_id = p_id)
+$$;
+
+-- Stores what the rules have found. A subject under a legal hold is always added, and never removed.
+--
+-- p_letters: {letter id: {reset_at, version, kept_types, subjects}}, where
+--     reset_at is that of the search entry before the letter was read. A letter that has changed since is skipped.
+--     version is the new subjects_version.
+--     kept_types are exempt from the removal of subjects that rules have found before, but not now.
+--     subjects is an array of {type, id, is_erased}. An erased subject is not added.
+-- Returns the number of letters that were not skipped.
+-- Locks: the letters and their search entries. It skips a locked letter instead of waiting.
+CREATE FUNCTION deadletters_write_rule_subjects(p_letters jsonb) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_ids uuid[] := ARRAY(SELECT jsonb_object_keys(p_letters)::uuid);
+BEGIN
+    v_ids := ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_ids) FOR NO KEY UPDATE SKIP LOCKED);
+    v_ids := ARRAY(
+        SELECT e.dead_letter_id FROM deadletters_search_entries e
+         WHERE e.dead_letter_id = ANY (v_ids) AND e.reset_at = (p_letters -> e.dead_letter_id::text ->> 'reset_at')::timestamptz
+           FOR UPDATE SKIP LOCKED);
+    UPDATE deadletters_search_entries e SET subjects_version = p_letters -> e.dead_letter_id::text ->> 'version'
+     WHERE e.dead_letter_id = ANY (v_ids);
+
+    DELETE FROM deadletters_subjects s
+     WHERE s.dead_letter_id = ANY (v_ids) AND s.position >= {{rule_position}}
+       AND NOT p_letters -> s.dead_letter_id::text -> 'kept_types' ? s.type
+       AND NOT p_letters -> s.dead_letter_id::text -> 'subjects' @> jsonb_build_array(jsonb_build_object('type', s.type, 'id', s.id))
+       AND NOT deadletters_is_subject_held(s.type, s.id);
+
+    INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)
+    SELECT l.id, stored.position + row_number() OVER (PARTITION BY l.id ORDER BY n.ordinality), n.type, n.id,
+           deadletters_subject_key(n.type, n.id)
+      FROM unnest(v_ids) AS l(id)
+     CROSS JOIN LATERAL (
+           SELECT greatest(max(s.position), {{rule_position}}) AS position, array_agg(s.subject_key) AS keys
+             FROM deadletters_subjects s WHERE s.dead_letter_id = l.id) stored
+     CROSS JOIN LATERAL ROWS FROM (
+           jsonb_to_recordset(p_letters -> l.id::text -> 'subjects') AS (type text, id text, is_erased boolean)) WITH ORDINALITY n
+     WHERE (stored.keys IS NULL OR deadletters_subject_key(n.type, n.id) <> ALL (stored.keys))
+       AND (NOT n.is_erased OR deadletters_is_subject_held(n.type, n.id));
+    RETURN cardinality(v_ids);
+END $$;

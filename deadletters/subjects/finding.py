@@ -1,0 +1,124 @@
+"""Run subject rules on stored letters. Nothing here writes, and no rule or letter can make it raise."""
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import cache
+from itertools import chain
+from types import SimpleNamespace
+from typing import Any
+from uuid import UUID
+
+from deadletters.common.failures.failure import Subject
+from deadletters.core.db import fetch_all
+from deadletters.models import DeadLetterPayload, SubjectRule
+from deadletters.models.subjects import estimate_growth
+from deadletters.payloads.letters import LETTER_PAYLOAD, read_letters, select_payload
+from deadletters.subjects import expressions
+from queues.logs import get_logger
+from queues.store.arrays import uuid_array
+
+log = get_logger(__name__)
+
+MAX_COST = 16 * 1024 * 1024
+"""A rule cannot be interrupted, so it is not started if its `estimate_growth` times the letter's bytes exceeds this."""
+SMALL_LENGTH = 16 * 1024
+"""Contents below this length are read together with the list of letters."""
+
+
+@dataclass
+class Finding:
+    """A letter, and the subjects that were found in it.
+
+    Attributes:
+        precedes_erasure: Some subject has been erased since it failed.
+        reset_at: That of its search entry, which shows whether the letter changes afterwards.
+        rules: Those that match its source and type.
+        problem: Why subjects may be missing, or "".
+    """
+
+    letter_id: UUID
+    source: str
+    message_type: str
+    failed_at: datetime
+    precedes_erasure: bool
+    occurrence_count: int
+    edited_version: int | None
+    reset_at: datetime | None
+    rules: Sequence[SubjectRule] = ()
+    subjects: list[Subject] = field(default_factory=list)
+    problem: str = ""
+
+
+def find_subjects(
+    letter_ids: Sequence[UUID], rules: Sequence[SubjectRule], *, seconds: float = math.inf, max_cost: int = MAX_COST
+) -> list[Finding]:
+    """Return findings for the letters that exist: for at least one, and for more until `seconds` have passed."""
+
+    @cache
+    def match_rules(source: str, message_type: str) -> list[SubjectRule]:
+        return [rule for rule in rules if rule.matches(source, message_type)]
+
+    deadline = time.monotonic() + seconds
+    findings, small = [], {}
+    rows = fetch_all(
+        "SELECT * FROM deadletters_read_for_rules(%s::uuid[], %s)",
+        [uuid_array(letter_ids), SMALL_LENGTH if rules else 0],
+    )
+    for *columns, payload, metadata, parameters, worker_view in rows:
+        finding = Finding(*columns)
+        finding.rules = match_rules(finding.source, finding.message_type)
+        findings.append(finding)
+        if finding.rules and payload and max(map(len, (payload, metadata, worker_view or ""))) < SMALL_LENGTH:
+            small[finding.letter_id] = SimpleNamespace(
+                source_table=finding.source,
+                message_type=finding.message_type,
+                payload_start=payload,
+                metadata_start=metadata,
+                parameters=parameters,
+                worker_view=worker_view,
+            )
+
+    unread = {finding.letter_id: finding for finding in findings if finding.rules}
+    large = [letter_id for letter_id in unread if letter_id not in small]
+    for letter_id, letter in chain(small.items(), read_letters(large, smallest_first=True) if large else ()):
+        finding = unread.pop(letter_id)
+        if isinstance(letter, Exception):
+            finding.problem = type(letter).__name__
+        else:
+            for version in _iter_versions(letter, finding):
+                _run_rules(finding, version, max_cost)
+        finding.subjects = list(dict.fromkeys(finding.subjects))
+        if finding.problem:
+            log.warning("subject_rules_failed", dead_letter_id=str(letter_id), error=finding.problem)
+        if time.monotonic() >= deadline:
+            break
+    return [finding for finding in findings if finding.letter_id not in unread]
+
+
+def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
+    """Yield the letter with each of its payloads. It still stores those from before an edit, so their subjects stay."""
+    yield letter
+    for number in range(1, finding.edited_version or 1):
+        versions = DeadLetterPayload.objects.filter(dead_letter=finding.letter_id, version=number)
+        for payload in versions.values_list(select_payload(LETTER_PAYLOAD), flat=True):
+            letter.payload_start = payload
+            yield letter
+
+
+def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
+    size = len(letter.worker_view or letter.payload_start) + len(letter.metadata_start)
+    keys = expressions.list_keys(*(rule.expression for rule in finding.rules))
+    document = None
+    for rule in finding.rules:
+        if size * estimate_growth(rule.expression) > max_cost:
+            finding.problem = "too expensive"
+            continue
+        try:
+            if document is None:
+                document = expressions.read_document(letter, keys)
+            finding.subjects += expressions.evaluate(rule, document)
+        except Exception as error:  # Its message could quote the letter.
+            finding.problem = type(error).__name__
