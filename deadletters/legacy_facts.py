@@ -69,7 +69,8 @@ WITH letters AS (
 )
 UPDATE deadletters_occurrences o
    SET source_reason = {_build_case("attempts", "split_part(left(error_text, 300), chr(10), 1)")}
-  FROM letters WHERE o.dead_letter_id = letters.dead_letter_id
+  FROM letters
+ WHERE o.dead_letter_id = letters.dead_letter_id AND (%(letter_id)s::uuid IS NULL OR o.dead_letter_id = %(letter_id)s)
 """  # noqa: S608 - built from constants
 
 
