@@ -329,7 +329,8 @@ def dead_letter_store() -> DeadLetterStore | None:
     path = conf().dead_letter_store
     if not path or (path == DASHBOARD_STORE and not apps.is_installed("deadletters")):
         return None
-    return import_string(path)()
+    store: DeadLetterStore = import_string(path)()
+    return store
 
 
 @cache

@@ -212,7 +212,7 @@ def _get_defaults() -> dict[str, dict[str, Any]]:
     """Return the values that Django, rather than the database, gives to a new row, by table and column."""
     return {
         model._meta.db_table: {
-            field.column: field.pre_save(model(), add=True)
+            str(field.column): field.pre_save(model(), add=True)
             for field in model._meta.concrete_fields
             if (field.has_default() or field.blank) and not (field.has_db_default() or field.primary_key)
         }
