@@ -31,7 +31,7 @@ from deadletters.client.messages import (
     find_queues,
     get_routing,
 )
-from deadletters.client.spool import Record, Spool, has_records_before
+from deadletters.client.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
 from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure, attribution
@@ -234,8 +234,8 @@ class Capture:
                 if directory == self.spool.directory:
                     continue
                 if is_own:
-                    self.spool.take_over(directory)
-                if len(uncertain) < MAX_UNCERTAIN_SPOOLS and has_records_before(directory, cutoff):
+                    self.spool.take_over(directory, before=cutoff)
+                if len(uncertain) < MAX_UNCERTAIN_SPOOLS and any(scan_records_before(directory, cutoff)):
                     uncertain.append(directory)
         for directory in set(uncertain).difference(self.uncertain_spools):
             log.warning(UNCERTAIN_SPOOL_WARNING, directory, self.spool.directory)

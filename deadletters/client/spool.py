@@ -273,13 +273,13 @@ class Spool:
             with suppress(OSError):
                 (self.directory / (name + _REFUSED)).rename(self.directory / (name + _WAITING))
 
-    def take_over(self, directory: Path) -> None:
-        """Move the records and the count of losses from another spool into this one, as far as that is possible."""
+    def take_over(self, directory: Path, before: float) -> None:
+        """Move another spool's count of losses, and its records from before a time, here. Errors are ignored."""
         with suppress(OSError):
             self.prepare_directory()
             _check_path(directory)
             has_moved = False
-            for name, suffix in scan_records(directory):
+            for name, suffix in scan_records_before(directory, before):
                 with suppress(OSError):
                     if (path := directory / (name + suffix)).lstat().st_uid == os.geteuid():
                         path.rename(self.directory / (name + _WAITING))
@@ -354,9 +354,9 @@ def scan_records(directory: Path) -> Iterator[tuple[str, str]]:
                 yield match["name"], match["suffix"]
 
 
-def has_records_before(directory: Path, timestamp: float) -> bool:
-    """Return True if a directory has a record that was written before a time, in seconds since the epoch."""
-    return any(name < f"{timestamp * 10**9:.0f}" for name, _ in scan_records(directory))
+def scan_records_before(directory: Path, timestamp: float) -> Iterator[tuple[str, str]]:
+    """Like `scan_records`, for the records that were written before a time, in seconds since the epoch."""
+    return ((name, suffix) for name, suffix in scan_records(directory) if name < f"{timestamp * 10**9:.0f}")
 
 
 def describe(record: Record) -> str:

@@ -1,5 +1,7 @@
 """Which records a worker takes over from the other spools in its directory."""
 
+import time
+
 import pytest
 from celery import Celery
 
@@ -71,12 +73,16 @@ def test_a_spool_of_version_0_1_0_is_adopted_if_only_this_app_has_used_it(tmp_pa
     assert adopt(start(tmp_path)) == result
 
 
-def test_a_record_that_another_service_has_just_written_is_not_reported(tmp_path):
+@pytest.mark.parametrize(("token", "result"), [(OTHER_TOKEN, ADOPTED), (SHIPPING_TOKEN, REPORTED)])
+def test_a_running_worker_gets_time_to_send_its_own_records(tmp_path, monkeypatch, token, result):
     capture = start(tmp_path)
-
-    start(tmp_path, token=SHIPPING_TOKEN).spool.add({"kind": "failure"})
-
+    start(tmp_path, token=token).spool.add({"kind": "failure"})
     assert adopt(capture) == IGNORED
+
+    later = time.time() + 3600
+    monkeypatch.setattr(time, "time", lambda: later)
+
+    assert adopt(capture) == result
 
 
 def test_the_root_can_be_in_the_home_directory(tmp_path, monkeypatch):

@@ -136,7 +136,7 @@ def test_other_files_in_the_directory_are_left_alone(tmp_path):
     other.prepare_directory()
 
     spool.offer_refused(everything=True)
-    other.take_over(tmp_path)
+    other.take_over(tmp_path, before=time.time())
 
     assert (list_ids(spool), spool.has_records()) == ([], False)
     assert {path.name for path in tmp_path.iterdir()} == {*names, "other"}
@@ -209,7 +209,7 @@ def test_taking_over_includes_refused_records_losses_and_the_id(tmp_path):
     old.set_aside(*next(old.read_batches()))
     spool_id = old.read_id()
 
-    new.take_over(old.directory)
+    new.take_over(old.directory, before=time.time())
 
     assert (list_ids(new), new.count_dropped(), new.read_id()) == (["refused"], 1, spool_id)
 
