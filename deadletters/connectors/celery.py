@@ -63,7 +63,9 @@ class CeleryConnector(Connector):
         root = Path(spool_dir or conf().journal_dir / f"spool-{name}")
         database = connections.settings[DEFAULT_DB_ALIAS]
         parameters = database | database["OPTIONS"]
-        address = [str(parameters.get(key) or "") for key in ("HOST", "PORT", "NAME", "host", "service")]
+        # A pooler can choose the database by the user, and "options" can set the schema.
+        keys = ("HOST", "PORT", "NAME", "USER", "host", "service", "options")
+        address = [str(parameters.get(key) or "") for key in keys]
         directory = root / f"{name}.{hash_values(*address)}"
         self.capture = Capture(directory, conf().generation, Options(**options), self.find_spools)
 

@@ -341,11 +341,14 @@ def test_a_spool_of_version_0_1_0_is_imported_unless_it_names_another_broker(cel
     assert connector.capture.uncertain_spools == ([] if is_own else [directory.parent])
 
 
-def test_the_spool_of_another_database_is_kept_and_reported(celery, monkeypatch):
+@pytest.mark.parametrize(
+    ("key", "value"), [("NAME", "staging"), ("USER", "staging"), ("OPTIONS", {"options": "-c search_path=staging"})]
+)
+def test_the_spool_of_another_database_is_kept_and_reported(celery, monkeypatch, key, value):
     directory = celery.connector.capture.spool.directory
     celery.add_failures(1)
     with monkeypatch.context() as patch:
-        patch.setitem(connections.settings["default"], "NAME", "staging")
+        patch.setitem(connections.settings["default"], key, value)
         staging = CeleryConnector("source", spool_dir=directory.parent)
 
     assert (list(staging.fetch(None)), staging.capture.uncertain_spools) == ([], [directory])
