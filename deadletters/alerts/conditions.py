@@ -26,7 +26,7 @@ from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.groups.queries import counts, sources
-from deadletters.groups.queries.mutes import IsSilenced
+from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.letters.descriptions import described
 from deadletters.letters.queries.sources import get_filter_value
 from deadletters.models import (
@@ -233,7 +233,7 @@ def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
     """Return the groups that a rule may report. Failed notifications are excluded, because they would cause a loop."""
     return (
         FailureGroup.objects.filter(message_type__startswith=rule.message_type)
-        .filter(~IsSilenced(now, rule.source))
+        .filter(~IsFullyMuted(now, rule.source))
         .exclude(message_type=ALERT_MESSAGE_TYPE)
         .exclude(title="")
         .order_by("-last_seen_at")

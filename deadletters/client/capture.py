@@ -101,8 +101,8 @@ class Capture:
 
     Attributes:
         build: The version of the application, or "" if that is unknown.
-        find_spools: Lists the spools that may have records of this service, each with whether that is certain.
-        uncertain_spools: The spools in which `adopt_records` has left records.
+        find_spools: Lists the spools that may have records of this service, as (directory, is_own).
+        uncertain_spools: Spools whose records are reported but not sent, because their owner is unknown.
         wakeup: Set when a recovery has an outcome, for which a run may be waiting.
     """
 

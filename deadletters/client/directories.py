@@ -9,7 +9,6 @@ import os
 import tempfile
 from collections.abc import Iterator
 from hashlib import sha256
-from operator import ne
 from pathlib import Path
 
 from celery import Celery
@@ -39,13 +38,14 @@ class SpoolLocation:
             source, *hashes = path.name.split(".")
             if len(hashes) == len(self.hashes):
                 app_hashes = {hashes[-1]}
-                has_same_settings = sum(map(ne, hashes, self.hashes)) <= 1
+                changed_settings = sum(old != new for old, new in zip(hashes, self.hashes, strict=True))
+                is_same_deployment = changed_settings <= 1
             else:  # Version 0.1.0 named a spool after its source, and left a file in it for each app.
                 app_hashes = {file.name.split("-")[1] for file in path.glob("worker-*")}
-                has_same_settings = not hashes and app_hashes == {self.app_hash}
+                is_same_deployment = not hashes and app_hashes == {self.app_hash}
             has_same_source = source in (self.source, self.unknown_source)
             if has_same_source or self.app_hash in app_hashes:
-                yield path, has_same_source and has_same_settings
+                yield path, has_same_source and is_same_deployment
 
 
 def hash_values(*values: object) -> str:

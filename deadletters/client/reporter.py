@@ -182,8 +182,8 @@ class Reporter(threading.Thread):
         uncertain_spools = self.capture.uncertain_spools
         if not is_stopped:
             self.capture.adopt_records()  # Only now, because a worker with a wrong URL or token must take nothing.
-        has_news = self.capture.uncertain_spools != uncertain_spools
-        self.next_heartbeat = time.monotonic() + (0 if has_news else HEARTBEAT_SECONDS)
+        have_warnings_changed = self.capture.uncertain_spools != uncertain_spools
+        self.next_heartbeat = time.monotonic() + (0 if have_warnings_changed else HEARTBEAT_SECONDS)
 
     def handle_error(self, error: Exception) -> DashboardError:
         """Log an error unless it has been logged before, and prepare the records for a wait."""

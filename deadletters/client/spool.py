@@ -277,7 +277,7 @@ class Spool:
         """Move another spool's count of losses, and its records from before a time, here. Errors are ignored."""
         with suppress(OSError):
             self.prepare_directory()
-            _check_path(directory)
+            _check_path_owners(directory)
             has_moved = False
             for name, suffix in scan_records_before(directory, before):
                 with suppress(OSError):
@@ -299,15 +299,15 @@ class Spool:
         if self._is_path_checked and _is_private(self.directory):
             return
         self._is_path_checked = False
-        _check_path(self.directory)
+        _check_path_owners(self.directory)
         self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.directory.mkdir(mode=0o700, exist_ok=True)
-        _check_path(self.directory)  # Another user may have been quicker.
+        _check_path_owners(self.directory)  # Another user may have been quicker.
         status = self.directory.lstat()
         if stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and status.st_mode & _SHARED_WRITE:
             self.directory.chmod(0o700)  # Kubernetes opens every directory of a volume to the fsGroup.
         if not _is_private(self.directory):
-            raise PermissionError("it must be a directory that the worker's user owns, and no other can write")
+            raise PermissionError("the worker's user must own the directory and be its only writer")
         self._is_path_checked = True
 
 
@@ -318,8 +318,8 @@ def _is_private(directory: Path) -> bool:
     return False
 
 
-def _check_path(directory: Path) -> None:
-    """Raise PermissionError if another user has created a part of the path where anyone can, such as in /tmp."""
+def _check_path_owners(directory: Path) -> None:
+    """Raise PermissionError if another user owns a part of the path inside a world-writable directory, like /tmp."""
     target = Path(os.path.realpath(directory))
     for path in {directory, *directory.parents, target, *target.parents}:
         with suppress(FileNotFoundError):

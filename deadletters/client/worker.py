@@ -120,7 +120,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def get_spool_directory(self) -> str:
         spool = self.consumer.capture.spool
-        return os.devnull if spool.write_error else str(spool.directory)  # Another user may control it.
+        # Another user may control an unusable spool. No file can be written or read under os.devnull.
+        return os.devnull if spool.write_error else str(spool.directory)
 
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
         if self.outcome is None:

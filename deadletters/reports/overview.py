@@ -18,7 +18,7 @@ from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.db import fetch_all
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, group_rows, listing, lookup, sources, trends
-from deadletters.groups.queries.mutes import IsSilenced
+from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import (
     DeadLetter,
@@ -175,7 +175,9 @@ def get_top_groups(
     else:
         ranking = listing.rank_by_count("open", RANKED_GROUPS, now=now)
     ranked_ids = [entry.id for entry in ranking if entry.count > 0]
-    unmuted = set(FailureGroup.objects.filter(~IsSilenced(now, source), pk__in=ranked_ids).values_list("pk", flat=True))
+    unmuted = set(
+        FailureGroup.objects.filter(~IsFullyMuted(now, source), pk__in=ranked_ids).values_list("pk", flat=True)
+    )
     top_ids = [pk for pk in ranked_ids if pk in unmuted][:TOP_GROUPS]
     return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since, source=source)
 

@@ -68,7 +68,7 @@ class Masked(Text):
         return mask_text(value)
 
 
-class Truncated(Text):
+class MaskedExcerpt(Text):
     """Text from another system, which is masked and then truncated."""
 
     def convert(self, value: Any) -> Any:
@@ -91,7 +91,7 @@ class JSONText(Field):
 
 
 class Choice(Field):
-    """One of some names. If they are a mapping, the instance has one of its values."""
+    """A name from `choices`, which lists the names or maps each name to its stored value."""
 
     def __init__(self, choices: Iterable[str], source: Source = "", **options: Any) -> None:
         super().__init__(source, **options)

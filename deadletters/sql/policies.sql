@@ -25,7 +25,7 @@ BEGIN
 END $$;
 
 -- Returns whether a group's mute applies at p_now to each of p_sources. The first three arguments are the group's
--- muted_until, muted_until_generation and muted_sources. The build check clears the second when that build is deployed.
+-- muted_until, muted_until_generation and muted_sources. recovery/builds.py ends a mute whose build is deployed.
 CREATE FUNCTION deadletters_is_muted(
     p_until timestamptz, p_until_build text, p_muted_sources text[], p_sources text[], p_now timestamptz
 ) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$

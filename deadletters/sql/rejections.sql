@@ -21,8 +21,8 @@ CREATE FUNCTION deadletters_blocking_letter(p_letter wh_dead_letters) RETURNS SE
        AND (deadletters_stream_position(p_letter) < deadletters_stream_position(blocker)) IS NOT TRUE
 $$;
 
--- A user's recovery yields to holds unless it includes held letters. It always yields to decisions that the user has not
--- seen: a change to the letter, and a hold or mute of its group since p_confirmed_at.
+-- A hold rejects a manual recovery unless p_include_held. A decision that the user has not seen always rejects
+-- it: a change to the letter, and a hold or mute of its group since p_confirmed_at.
 CREATE FUNCTION deadletters_get_manual_rejection(
     p_letter uuid, p_source text, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
     p_confirmed_at timestamptz, p_now timestamptz
@@ -48,7 +48,7 @@ CREATE FUNCTION deadletters_get_manual_rejection(
            END
 $$;
 
--- A scheduled recovery or a build retry yields to every hold, warning and mute. It also needs a reason to run: an
+-- Any hold, warning or mute rejects a scheduled recovery or a build retry. These also need a reason to run: an
 -- operator's request, the build that fixes its group, or an automatic policy.
 CREATE FUNCTION deadletters_get_automatic_rejection(
     p_letter uuid, p_status integer, p_disposition integer, p_group uuid, p_is_held boolean, p_has_changed boolean,

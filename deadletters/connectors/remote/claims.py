@@ -76,7 +76,7 @@ def claim(
 ) -> list[dict[str, Any]]:
     """Lease recoveries for LEASE_SECONDS, and return them as the protocol describes them.
 
-    A claim that already has recoveries gets the same ones again, with a new lease.
+    A claim that already has recoveries gets the same ones again, with a new lease. Call this in a transaction.
     """
     # This also locks the worker's row, so a repeated request waits for the first.
     record_contact(source, worker_id, destinations=destinations, **({"brokers": brokers} if brokers else {}))

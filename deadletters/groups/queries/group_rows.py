@@ -11,7 +11,7 @@ from django.db.models import Q
 from deadletters.core import visits
 from deadletters.core.db import fetch_all
 from deadletters.groups.queries import counts, sources
-from deadletters.groups.queries.mutes import IsSilenced
+from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from queues.masking.text import mask_text
 
@@ -133,7 +133,9 @@ def build_rows(
         seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
         unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
     active_run_ids = dict(runs.order_by("group_id", "-created_at").distinct("group_id").values_list("group_id", "pk"))
-    muted_ids = set(FailureGroup.objects.filter(IsSilenced(now, source), pk__in=group_ids).values_list("pk", flat=True))
+    muted_ids = set(
+        FailureGroup.objects.filter(IsFullyMuted(now, source), pk__in=group_ids).values_list("pk", flat=True)
+    )
 
     rows = []
     for group in groups:

@@ -13,7 +13,7 @@ _SOURCES = """ARRAY(
 
 
 class HasMute(Func):
-    """True for a group that is muted at `now`: for each of `sources`, or by default for any source."""
+    """True for a group that has a mute at `now`. If `sources` are given, the mute must cover all of them."""
 
     function = "deadletters_is_muted"
     output_field = BooleanField()
@@ -22,7 +22,7 @@ class HasMute(Func):
         super().__init__("muted_until", "muted_until_generation", "muted_sources", sources or Value([]), Value(now))
 
 
-class IsSilenced(HasMute):
+class IsFullyMuted(HasMute):
     """True for a group whose mute covers `source`, or by default the sources of all its counted letters."""
 
     def __init__(self, now: datetime, source: str | None = None) -> None:

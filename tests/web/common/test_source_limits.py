@@ -18,7 +18,7 @@ from deadletters.core.rights import SourceDenied, get_allowed_sources
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.groups import merging, rollup
-from deadletters.groups.queries.mutes import IsSilenced
+from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.models import (
@@ -494,8 +494,8 @@ def test_new_mute_does_not_spread_the_conditions_of_a_narrower_one(member, admin
 
     group.refresh_from_db()
     for source in (INBOX, OUTBOX):
-        assert group in FailureGroup.objects.filter(IsSilenced(timezone.now(), source))
-    assert group not in FailureGroup.objects.filter(IsSilenced(until, OUTBOX))
+        assert group in FailureGroup.objects.filter(IsFullyMuted(timezone.now(), source))
+    assert group not in FailureGroup.objects.filter(IsFullyMuted(until, OUTBOX))
 
 
 @pytest.mark.parametrize("by_merge", [False, True])
