@@ -14,13 +14,13 @@ from django.db.models import Q, QuerySet, TextField
 from django.db.models.functions import Cast, Left
 
 from deadletters.audit.log import ACCOUNT_ACTIONS
-from deadletters.core.db import fetch_all
 from deadletters.core.permissions import AUDIT_ACCOUNTS
 from deadletters.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.models.activity import NAME_PREFIX
 from queues.core.json_text import MAX_DEPTH
 from queues.core.payloads import measure_depth
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 COUNT_CAP = 10_000

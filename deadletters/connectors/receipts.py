@@ -12,9 +12,9 @@ from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Connector, Receipt, SourceKind
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
+from queues.db import fetch_all
 from queues.logs import get_logger
 from queues.store.arrays import uuid_array
 

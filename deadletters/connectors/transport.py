@@ -9,10 +9,10 @@ from deadletters.common import typed_json
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Redelivery
 from deadletters.connectors.registry import get_connector
-from deadletters.core.db import fetch_all
 from deadletters.models import RecoveryStatus
 from queues.core.exceptions import PublishUnconfirmed
 from queues.core.outcomes import Terminal
+from queues.db import fetch_all
 from queues.store.arrays import uuid_array
 from queues.transports.base import OutgoingMessage
 

@@ -16,7 +16,6 @@ from django.db.models import Exists, F, Func, OuterRef, Q, QuerySet, TextField, 
 from django.db.models.functions import Cast
 
 from deadletters.core import wakeups
-from deadletters.core.db import fetch_all
 from deadletters.erasure.mentions import Mentions, join_columns
 from deadletters.groups import regrouping, rollup
 from deadletters.models import (
@@ -45,6 +44,7 @@ from deadletters.subjects.holds import IS_PROTECTED
 from deadletters.subjects.queries import get_subject_key
 from queues.core.json_text import dump_json
 from queues.core.sources import BROKER, INBOX
+from queues.db import fetch_all
 from queues.models import DeliveryLogEntry, OutboxMessage
 
 GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_line", "sample_message", "ticket", "runbook")

@@ -9,8 +9,8 @@ from uuid import UUID
 
 from django.forms.models import model_to_dict
 
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryPolicy
+from queues.db import fetch_all
 from queues.store.arrays import uuid_array
 from queues.store.controls import database_now
 

@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
+from queues.db import fetch_all
 
 ScanCursor = tuple[datetime, UUID]
 """The `dead_lettered_at` and id of the last letter scanned."""

@@ -15,7 +15,6 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor, record
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.core.db import fetch_all
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
@@ -26,6 +25,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
 from queues.core.sources import BROKER, INBOX, PERSPECTIVES
+from queues.db import fetch_all
 from queues.logs import get_logger
 from queues.store.controls import database_now
 

@@ -9,7 +9,6 @@ from django.db.models import Count, Max, OuterRef, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 
-from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import error_message
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
@@ -18,6 +17,7 @@ from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatu
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.build_retries import build_retry_letters
+from queues.db import fetch_all
 
 MAX_ITEMS = 1_000_000
 TIMEOUT_SECONDS = 120

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable, Sequence
 
-from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryStatus, SubjectCount
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 from queues.models import Destination, PerspectiveSubscription
 

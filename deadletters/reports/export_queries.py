@@ -8,11 +8,11 @@ from uuid import UUID
 from django.db.models import Func, IntegerField, Prefetch, Q, QuerySet
 from django.db.models.functions import Coalesce
 
-from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
 from deadletters.payloads.letters import mask_letter, with_contents
+from queues.db import fetch_all
 from queues.masking.documents import MaskedJSON
 
 PAGE_SIZE = 2_000

@@ -14,12 +14,12 @@ from prometheus_client.registry import Collector
 from deadletters.connectors import Connector
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
-from deadletters.core.db import fetch_all
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
 from deadletters.operations.queries.depth import get_depth
 from deadletters.reports.health import Activity, Health
 from queues.core.sources import SHORT_NAMES
+from queues.db import fetch_all
 from queues.models import Destination, ServiceInstance
 from queues.store.controls import database_now
 from queues.store.counters import get_counters

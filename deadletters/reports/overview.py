@@ -15,7 +15,6 @@ from deadletters.audit import queries
 from deadletters.audit.log import DENIED
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
-from deadletters.core.db import fetch_all
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, group_rows, listing, lookup, sources, trends
 from deadletters.groups.queries.mutes import IsFullyMuted
@@ -35,6 +34,7 @@ from deadletters.recovery.queries import build_retries, runs
 from deadletters.reports.sources import get_sources
 from deadletters.subjects import listing as subjects
 from queues import heartbeat
+from queues.db import fetch_all
 from queues.models import ServiceInstance
 
 TOP_GROUPS = 8

@@ -13,10 +13,10 @@ from django.utils.crypto import salted_hmac
 
 from deadletters.common.failures.failure import Subject
 from deadletters.conf import conf
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, DeadLetterSubject, Erasure
 from deadletters.subjects.finding import Finding, find_subjects
 from deadletters.subjects.rules import load_rules
+from queues.db import fetch_all
 
 
 def get_keys() -> Sequence[str | bytes]:

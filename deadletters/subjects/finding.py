@@ -12,11 +12,11 @@ from typing import Any
 from uuid import UUID
 
 from deadletters.common.failures.failure import Subject
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetterPayload, SubjectRule
 from deadletters.models.subjects import estimate_growth
 from deadletters.payloads.letters import LETTER_PAYLOAD, read_letters, select_payload
 from deadletters.subjects import expressions
+from queues.db import fetch_all
 from queues.logs import get_logger
 from queues.store.arrays import uuid_array
 

@@ -7,11 +7,11 @@ from uuid import UUID
 from django.db.models import BooleanField, Func, Q, UUIDField
 
 from deadletters.audit import log
-from deadletters.core.db import fetch_all
 from deadletters.models import LegalHold, Occurrence
 from deadletters.subjects import erased, scan
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.rules import load_rules, record_settings
+from queues.db import fetch_all
 from queues.models import InboxMessage
 
 RULE_SECONDS = 3

@@ -13,12 +13,12 @@ from uuid import UUID
 from django.db.models import Max, Min, TextField, UUIDField, Value
 from django.db.models.functions import MD5, Cast, Concat, Left
 
-from deadletters.core.db import fetch_all
 from deadletters.core.digests import get_sort_salt
 from deadletters.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.models import RecoveryStatus, SubjectCount
 from deadletters.payloads.letters import get_view_version
 from deadletters.subjects.queries import count_by_subject
+from queues.db import fetch_all
 from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 20_000

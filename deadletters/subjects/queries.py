@@ -7,8 +7,8 @@ from uuid import UUID
 from django.db import connection
 from django.db.models import QuerySet
 
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter
+from queues.db import fetch_all
 
 
 def get_subject_key(subject_type: str, subject_id: str) -> UUID:

@@ -11,9 +11,9 @@ from django.forms import model_to_dict
 from deadletters.audit import log as audit_log
 from deadletters.conf import conf
 from deadletters.core import permissions
-from deadletters.core.db import fetch_all
 from deadletters.models import SubjectRule, SubjectSettings
 from deadletters.payloads.letters import get_view_version
+from queues.db import fetch_all
 
 # One statement, so that the version is that of these rules.
 _LOAD = """

@@ -14,12 +14,12 @@ from django.db import transaction
 from django.db.models import BooleanField, Q
 from django.db.models.expressions import RawSQL
 
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, LetterSearchEntry
 from deadletters.models.search import OUTDATED
 from deadletters.subjects import erased
 from deadletters.subjects.finding import Finding, find_subjects
 from deadletters.subjects.rules import describe_settings, load_rules, record_settings
+from queues.db import fetch_all
 
 BATCH_SIZE = 200
 ARRIVAL_SECONDS = 1

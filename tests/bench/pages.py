@@ -20,7 +20,6 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.api.tokens import create_token
-from deadletters.core.db import fetch_all
 from deadletters.filters.pagination import Cursor
 from deadletters.letters.search import update_index
 from deadletters.models import (
@@ -34,6 +33,7 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.search import OUTDATED
+from queues.db import fetch_all
 from tests.bench import peers
 from tests.bench.harness import Bench, Sample, execute, timed
 from tests.bench.workers import ROOT

@@ -31,9 +31,9 @@ from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
 from deadletters.connectors.broker_tasks import decompress, identify_task
 from deadletters.connectors.importing.sightings import Side, Sighting, Sightings
 from deadletters.connectors.receipts import IssuedToken
-from deadletters.core.db import fetch_all
 from deadletters.models import RecoveryStatus
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
+from queues.db import fetch_all
 from queues.store.arrays import uuid_array
 
 NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")

@@ -26,10 +26,10 @@ from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.receipts import find_tokens
 from deadletters.core import wakeups
-from deadletters.core.db import fetch_all
 from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RemoteSource
 from deadletters.subjects import erased, holds, scan
 from queues import hooks
+from queues.db import fetch_all
 from queues.store.arrays import uuid_array
 
 SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."

@@ -22,12 +22,12 @@ from deadletters.connectors.heartbeats import save_heartbeat
 from deadletters.connectors.importing.records import read_fields, read_uuid
 from deadletters.connectors.receipts import find_tokens
 from deadletters.connectors.transport import find_secrets, load_letters
-from deadletters.core.db import fetch_all
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX, Queue
+from queues.db import fetch_all
 from queues.drainer import record
 from queues.drainer.delivery import Delivery, Result
 from queues.masking.text import mask_tokens

@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.core.db import fetch_all
+from queues.db import fetch_all
 
 
 @dataclass

@@ -9,10 +9,10 @@ from uuid import UUID
 from django.db.models import Q
 
 from deadletters.core import visits
-from deadletters.core.db import fetch_all
 from deadletters.groups.queries import counts, sources
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 TREND_HOURS = 24

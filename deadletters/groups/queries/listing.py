@@ -8,7 +8,6 @@ from uuid import UUID
 
 from django.db.models import Q, QuerySet
 
-from deadletters.core.db import fetch_all
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter
 from deadletters.groups.queries import lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
@@ -17,6 +16,7 @@ from deadletters.groups.queries.sources import SOURCE_GROUPS
 from deadletters.letters import search
 from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
 from deadletters.payloads.letters import get_view_version
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 COUNT_CAP = 10_000

@@ -10,13 +10,13 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 
-from deadletters.core.db import fetch_all
 from deadletters.core.digests import get_sort_key
 from deadletters.core.labels import display_name
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, LetterFilter
 from deadletters.letters.search import fold
 from deadletters.models import RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME, TYPE_PREFIX
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 SCAN_LIMIT = 10_000

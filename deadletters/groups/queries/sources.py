@@ -7,8 +7,8 @@ from uuid import UUID
 
 from django.db.models import BooleanField, Func, Q, QuerySet, Value
 
-from deadletters.core.db import fetch_all
 from deadletters.models import Generation, RecoveryRun
+from queues.db import fetch_all
 
 SOURCE_GROUPS = """
 SELECT f.group_id, min(s.first_seen_at) AS first_seen_at, max(s.last_seen_at) AS last_seen_at,

@@ -27,7 +27,6 @@ from deadletters import legacy_facts
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.core import permissions
-from deadletters.core.db import fetch_all
 from deadletters.core.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
 from deadletters.filters import STATUSES
 from deadletters.models import (
@@ -45,6 +44,7 @@ from deadletters.subjects import erased, scan
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.holds import IS_LEGALLY_HELD, purge_unless_held
 from deadletters.subjects.rules import load_rules
+from queues.db import fetch_all
 from queues.store.controls import database_now
 
 ACTOR = log.Actor(name="retention")

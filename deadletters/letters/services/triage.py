@@ -16,7 +16,6 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
 from deadletters.core import permissions
-from deadletters.core.db import fetch_all
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.wakeups import wake_scheduler
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_COLUMNS, Action, get_differences
@@ -27,6 +26,7 @@ from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 from deadletters.policies.decisions import apply_policies
 from queues import wakeups
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 from queues.models import Source
 

@@ -8,9 +8,9 @@ from uuid import UUID
 from django.db.models import Count, QuerySet
 from django.db.models.expressions import RawSQL
 
-from deadletters.core.db import fetch_all
 from deadletters.groups.queries.sources import get_builds
 from deadletters.models import DeadLetter, Generation, ItemState, RecoveryItem, RecoveryRun, RunKind
+from queues.db import fetch_all
 
 
 def build_retry_letters(group_id: UUID, build: str, source: str = "") -> QuerySet[DeadLetter]:

@@ -8,8 +8,8 @@ from uuid import UUID
 
 from django.utils.translation import gettext as _
 
-from deadletters.core.db import fetch_all
 from deadletters.models import Disposition, ItemState, RecoveryItem
+from queues.db import fetch_all
 
 MAX_ITEMS = 100_000
 MAX_TYPE_COUNTS = 1_000

@@ -18,7 +18,6 @@ from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.jsonlines import FileSource
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
-from deadletters.core.db import fetch_all
 from deadletters.letters import services
 from deadletters.letters.services.edit import edit_payload
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryStatus, RecoveryToken
@@ -26,6 +25,7 @@ from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import publish
 from queues.core.exceptions import PublishUnconfirmed
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 from queues.models import Destination, OutboxMessage
 from queues.testing import drain

@@ -7,13 +7,13 @@ import pytest
 
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.remote.services import add_source, remove_source
-from deadletters.core.db import fetch_all
 from deadletters.errors import fingerprints
 from deadletters.models import DeadLetter, OperatorAction, RecoveryPolicy, RecoveryStatus
 from deadletters.policies import apply
 from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.simulate import Effect, PolicyChange, apply_change, simulate
 from queues.core.outcomes import FailureReason
+from queues.db import fetch_all
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.factories import NOON, create_letter
 from tests.support.rows import insert_row

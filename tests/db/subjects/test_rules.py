@@ -9,7 +9,6 @@ from django.db.models import F
 
 from deadletters import checks, tasks
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.core.db import fetch_all
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.letters.store import move_manually
@@ -20,6 +19,7 @@ from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.queries import count_by_subject, get_subject_key
 from deadletters.subjects.rules import load_rules, record_settings
 from queues import Subject, attribute, handles, hooks, on_dead_letter, periodic, send
+from queues.db import fetch_all
 from queues.models import InboxMessage
 from queues.testing import drain
 from tests.support.connectors import build_message, configure_memory_connector

@@ -4,10 +4,10 @@ import math
 
 from django.db import connection
 
-from deadletters.core.db import fetch_all
 from deadletters.letters import search
 from deadletters.models import LetterSearchEntry
 from deadletters.payloads.letters import get_view_version
+from queues.db import fetch_all
 
 # Ordinary payloads follow the template in letters.sql, and have no `body`. The others are a few edge cases.
 LETTERS = """

@@ -11,7 +11,6 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.connectors.remote import claims, services
-from deadletters.core.db import fetch_all
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryStatus
@@ -19,6 +18,7 @@ from deadletters.operations.queries.depth import get_depth
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.preview import build_preview
+from queues.db import fetch_all
 from queues.models import OutboxMessage, SourcePause
 from queues.testing import drain
 from tests.support.factories import create_run

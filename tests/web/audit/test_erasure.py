@@ -11,13 +11,13 @@ from django.db import DatabaseError, connection, transaction
 
 import deadletters
 from deadletters.audit.log import Actor, record
-from deadletters.core.db import fetch_all
 from deadletters.erasure.copies import Copies
 from deadletters.erasure.mentions import Mentions
 from deadletters.erasure.services import erase_subject
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import AlertRule, AuditText, LegalHold, OperatorAction, RecoveryPolicy
 from queues.core.messages import stream_uuid
+from queues.db import fetch_all
 from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.admin_rows import admin_url
 from tests.support.factories import create_letter
