@@ -1,13 +1,28 @@
-"""Run SQL that the ORM cannot express."""
+"""Run SQL that the ORM cannot express, on the default database."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django.db import connection
 
+Params = Sequence[Any] | Mapping[str, Any] | None
 
-def fetch_all(sql: str, params: Sequence[Any] | Mapping[str, Any]) -> list[tuple[Any, ...]]:
+
+def execute(sql: str, params: Params = None) -> int:
+    """Execute a statement and return the number of rows that it affected."""
+    with connection.cursor() as cursor:
+        cursor.execute(sql, params)
+        return int(cursor.rowcount)
+
+
+def fetch_all(sql: str, params: Params = None) -> list[tuple[Any, ...]]:
     """Execute a query and return its rows."""
     with connection.cursor() as cursor:
         cursor.execute(sql, params)
         return list(cursor.fetchall())
+
+
+def fetch_value(sql: str, params: Params = None) -> Any:
+    """Execute a query and return the first column of its first row, or None if there is no row."""
+    rows = fetch_all(sql, params)
+    return rows[0][0] if rows else None

@@ -4,15 +4,13 @@ from collections.abc import Collection
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache
-from typing import Any
-
-from django.db import connection
 
 from queues import heartbeat, wakeups
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.registry import registry
 from queues.core.sources import OUTBOX, Queue
+from queues.db import execute, fetch_all
 from queues.models import PendingWakeup, ServiceInstance
 
 MAX_RESEND_DELAY = timedelta(minutes=5)
@@ -40,10 +38,7 @@ def find_due_sources() -> set[str]:
     """Return the sources in which some worker could make progress now. Usually makes one query."""
     perspectives = [projection.perspective for projection in registry.projections()]
     grace = timedelta(seconds=conf().unhandled_grace_seconds)
-    params: dict[str, Any] = {"grace": grace, "perspectives": perspectives}
-    with connection.cursor() as cursor:
-        cursor.execute(_WAITING_LANES, params)
-        rows = cursor.fetchall()
+    rows = fetch_all(_WAITING_LANES, {"grace": grace, "perspectives": perspectives})
     get_handled_types = cache(heartbeat.get_handled_types)  # Other workers may have other handlers.
     sources = set()
     for name, lane, is_overdue in rows:
@@ -73,11 +68,8 @@ def wake(source: str) -> None:
 
     That request may have been lost, so it is repeated at growing intervals: half of the wait so far.
     """
-    params: list[Any] = [_get_name(source), MAX_RESEND_DELAY]
-    with connection.cursor() as cursor:
-        cursor.execute(_RECORD_WAKEUP, params)
-        if cursor.rowcount:
-            wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], args=(source, True)))
+    if execute(_RECORD_WAKEUP, [_get_name(source), MAX_RESEND_DELAY]):
+        wakeups.send(replace(wakeups.DRAIN_WAKEUPS[source], args=(source, True)))
 
 
 def acknowledge(source: str) -> None:

@@ -11,13 +11,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from uuid import UUID
 
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import Max, Min, Q
 
 from queues.core.calling import call
 from queues.core.exceptions import QueuesError
 from queues.core.registry import Projection
 from queues.core.sources import PERSPECTIVES, Queue
+from queues.db import execute
 from queues.models import PendingRebuild, PerspectiveEvent, StoredEvent, Stream
 from queues.perspectives import get_dead_event_ids, reapply_event, subscribe
 from queues.store import events
@@ -60,20 +61,19 @@ def subscribe_and_wait() -> None:
 
 def mark_all_pending(projection: Projection) -> None:
     """Mark every stream that has an event of the projection's types, or a cursor from an earlier version of it."""
-    with connection.cursor() as cursor:
-        cursor.execute(
-            """
-            INSERT INTO queues_pending_rebuilds (perspective_name, stream_id)
-            SELECT %(perspective)s, stream_id FROM (
-                SELECT stream_id FROM wh_event_store WHERE event_type = ANY (%(event_types)s)
-                UNION
-                SELECT stream_id FROM wh_perspective_cursors WHERE perspective_name = %(perspective)s
-            ) streams
-            ORDER BY stream_id
-            ON CONFLICT DO NOTHING
-            """,
-            {"perspective": projection.perspective, "event_types": list(projection.event_types)},
-        )
+    execute(
+        """
+        INSERT INTO queues_pending_rebuilds (perspective_name, stream_id)
+        SELECT %(perspective)s, stream_id FROM (
+            SELECT stream_id FROM wh_event_store WHERE event_type = ANY (%(event_types)s)
+            UNION
+            SELECT stream_id FROM wh_perspective_cursors WHERE perspective_name = %(perspective)s
+        ) streams
+        ORDER BY stream_id
+        ON CONFLICT DO NOTHING
+        """,
+        {"perspective": projection.perspective, "event_types": list(projection.event_types)},
+    )
 
 
 def iter_pending(perspective: str) -> Iterator[UUID]:
@@ -98,8 +98,7 @@ def rebuild_stream(projection: Projection, stream_id: UUID) -> RebuiltStream:
         OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
     """
     perspective = projection.perspective
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT set_config('lock_timeout', %s, true)", [f"{LOCK_TIMEOUT_SECONDS}s"])
+    execute("SELECT set_config('lock_timeout', %s, true)", [f"{LOCK_TIMEOUT_SECONDS}s"])
     events.lock_for_rebuild(perspective, stream_id)
     cursor_version = events.get_cursor_version(perspective, stream_id)
     if cursor_version and projection.rewind is None:

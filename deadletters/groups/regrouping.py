@@ -4,13 +4,13 @@ Moving a letter never ends a hold or mute on it. Callers work in one transaction
 `lock_grouping`, groups, legal holds, letters.
 """
 
-from django.db import connection
 from django.db.models import Q, QuerySet, Sum
 from django.utils import timezone
 
 from deadletters.core.rights import combine_sources
 from deadletters.groups.queries.mutes import has_mute
 from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupCount, GroupState, LegalHold, RecoveryStatus
+from queues.db import execute
 from queues.store.controls import database_now
 
 LOCK_TIMEOUT = "10s"
@@ -18,9 +18,8 @@ LOCK_TIMEOUT = "10s"
 
 def lock_grouping() -> None:
     """Exclude the roll-up and other regrouping, and bound lock waits, until the transaction ends."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])
-        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_groups'))")
+    execute("SELECT set_config('lock_timeout', %s, true)", [LOCK_TIMEOUT])
+    execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_roll_up_groups'))")
 
 
 def inherit_triage(previous: FailureGroup, target: FailureGroup) -> None:

@@ -5,13 +5,14 @@ from collections.abc import Sequence
 from datetime import timedelta
 from uuid import UUID
 
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import Exists, OuterRef
 from django.db.models.functions import Now
 
 from deadletters.errors.fingerprints import SQL_VERSION
 from deadletters.letters import descriptions
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupHour, GroupState, HourlyTotal, MinuteTotal
+from queues.db import execute, fetch_value
 
 DELTA_BATCH_SIZE = 20_000
 DESCRIBE_BATCH_SIZE = 200
@@ -36,14 +37,12 @@ def roll_up(limit: int = 1_000_000, *, min_version: int = SQL_VERSION) -> int:
         ("SELECT deadletters_roll_up_subjects(%s)", [DELTA_BATCH_SIZE]),
     ]
     total = 0
-    with connection.cursor() as cursor:
-        for sql, params in statements:
-            while total < limit:
-                cursor.execute(sql, params)
-                (applied,) = cursor.fetchone()
-                if not applied:
-                    break
-                total += applied
+    for sql, params in statements:
+        while total < limit:
+            applied = fetch_value(sql, params)
+            if not applied:
+                break
+            total += applied
     describe_new_groups()
     return total
 
@@ -68,8 +67,7 @@ def describe_group(group: FailureGroup) -> None:
 
 def replace_samples(group_ids: Sequence[UUID]) -> None:
     """Replace the text that these groups have copied from purged letters. See `sql/samples.sql`."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_replace_samples(%s)", [list(group_ids)])
+    execute("SELECT deadletters_replace_samples(%s)", [list(group_ids)])
 
 
 def cleanup() -> None:

@@ -15,7 +15,7 @@ from datetime import timedelta
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import BooleanField, F, Func, Q
 from django.db.models.functions import Now
 
@@ -33,6 +33,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
 from queues import heartbeat
 from queues.conf import UNVERSIONED
+from queues.db import fetch_value
 from queues.logs import get_logger
 from queues.store.controls import database_now
 from queues.store.workers import Build
@@ -96,9 +97,7 @@ def register(*, service: str, build: str | None, types: Sequence[str], perspecti
     if not service or max(len(service), len(build)) > MAX_NAME_LENGTH:
         raise ValidationError(f"Service and build names must have 1 to {MAX_NAME_LENGTH} characters.", code="length")
     row = {"service": service, "build": build, "types": list(types), "perspectives": list(perspectives)}
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT id FROM deadletters_register_generations(%s)", [json.dumps([row])])
-        return int(cursor.fetchone()[0])
+    return int(fetch_value("SELECT id FROM deadletters_register_generations(%s)", [json.dumps([row])]))
 
 
 def _register_source_builds() -> None:

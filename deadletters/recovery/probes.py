@@ -25,7 +25,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
 from queues.core.sources import BROKER, INBOX, PERSPECTIVES
-from queues.db import fetch_all
+from queues.db import execute, fetch_all, fetch_value
 from queues.logs import get_logger
 from queues.store.controls import database_now
 
@@ -131,7 +131,7 @@ def has_error_returned(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
 
 def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
     """Make the items that the outage has failed wait again, and return their number. See `sql/probes.sql`."""
-    return int(fetch_all("SELECT deadletters_return_failed_items(%s, %s)", [run.pk, sent_before])[0][0])
+    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s)", [run.pk, sent_before]))
 
 
 def hold_unsent_letters(run: RecoveryRun) -> int:
@@ -177,7 +177,7 @@ def _hold(letters: DeadLetterQuerySet) -> set[UUID]:
 
 
 def _sort_streams(run: RecoveryRun) -> None:
-    fetch_all("SELECT deadletters_sort_streams(%s)", [run.pk])
+    execute("SELECT deadletters_sort_streams(%s)", [run.pk])
 
 
 def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:

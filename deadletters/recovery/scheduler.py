@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from django.db import DatabaseError, connection, transaction
+from django.db import DatabaseError, transaction
 from django.db.models import DurationField, ExpressionWrapper, OuterRef, Q, Subquery
 from django.db.models.functions import Now, Random
 from django.utils.translation import gettext as _
@@ -37,6 +37,7 @@ from deadletters.policies.apply import ScanResult
 from deadletters.policies.decisions import Decision, apply_policies, decide
 from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
+from queues.db import fetch_all, fetch_value
 from queues.logs import get_logger
 from queues.store.controls import database_now
 
@@ -138,9 +139,8 @@ def get_status(now: datetime | None = None, source: str | None = None) -> Schedu
     Without a source, the scans of all sources are counted together.
     """
     now = now or database_now()
-    with connection.cursor() as cursor:
-        cursor.execute(_RECENT_SCANS_SQL, [now - 2 * BREAKER_WINDOW, now, source, BREAKER_SCANS])
-        scans = [Scan(started_at=start, letters=letters, recent=recent) for start, letters, recent in cursor.fetchall()]
+    rows = fetch_all(_RECENT_SCANS_SQL, [now - 2 * BREAKER_WINDOW, now, source, BREAKER_SCANS])
+    scans = [Scan(started_at=start, letters=letters, recent=recent) for start, letters, recent in rows]
     return SchedulerStatus(source=source, until=suspended_until(scans, now=now), scans=scans)
 
 
@@ -169,9 +169,8 @@ def _process_batch(scan_start: datetime, *, requested_only: bool) -> int:
     if not try_lock():
         return 0
     now = database_now()
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_due_letters(%s, %s, %s)", [SCAN_ROWS, now, requested_only])
-        due_ids = [letter_id for (letter_id,) in cursor.fetchall()]
+    rows = fetch_all("SELECT deadletters_due_letters(%s, %s, %s)", [SCAN_ROWS, now, requested_only])
+    due_ids = [letter_id for (letter_id,) in rows]
     if not due_ids:
         return 0
 
@@ -249,9 +248,7 @@ def _lock_waiting_run(group_id: UUID, source: str, now: datetime) -> RecoveryRun
 
 def try_lock() -> bool:
     """Take the scheduler's advisory lock until the transaction ends. Return False if another process has it."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.recover_due'))")
-        return bool(cursor.fetchone()[0])
+    return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.recover_due'))"))
 
 
 def postpone_letters_in_runs(ids: Sequence[UUID], now: datetime) -> list[UUID]:

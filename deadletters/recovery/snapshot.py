@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError, connection, transaction
+from django.db import DatabaseError, transaction
 from django.db.models import Count, Max, OuterRef, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
@@ -17,7 +17,7 @@ from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatu
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.build_retries import build_retry_letters
-from queues.db import fetch_all
+from queues.db import execute, fetch_all
 
 MAX_ITEMS = 1_000_000
 TIMEOUT_SECONDS = 120
@@ -155,14 +155,11 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
     queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in get_querysets(scope)]
     selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
     params = [param for _, query_params in queries for param in query_params]
-    with connection.cursor() as cursor:
-        cursor.execute(
-            _INSERT_ITEMS_SQL.format(selection=selection), [run.sources, *params, MAX_ITEMS + 1, after, run.pk]
-        )
-        count, sources = cursor.fetchone()
-        if isinstance(scope, Letters):
-            cursor.execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})
-            count += cursor.rowcount
+    count, sources = fetch_all(
+        _INSERT_ITEMS_SQL.format(selection=selection), [run.sources, *params, MAX_ITEMS + 1, after, run.pk]
+    )[0]
+    if isinstance(scope, Letters):
+        count += execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})
     return count, sources
 
 
@@ -177,9 +174,7 @@ def _save_warnings(run_id: UUID) -> None:
 
 def skip_warned_items(run_id: UUID, reason: ItemReason, allowed: Sequence[str] = ()) -> int:
     """Skip the waiting items of a locked run whose letters have any other warning than these. Return their number."""
-    with connection.cursor() as cursor:
-        cursor.execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
-        return int(cursor.rowcount)
+    return execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
 
 
 def get_querysets(scope: Scope) -> Sequence[QuerySet[DeadLetter]]:

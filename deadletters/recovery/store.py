@@ -4,7 +4,6 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import connection
 from django.db.models import F
 from django.db.models.functions import Now
 
@@ -12,6 +11,7 @@ from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
+from queues.db import execute, fetch_all, fetch_value
 
 SKIP_BATCH_SIZE = 5_000
 MAX_ENDED_ITEMS = 10_000
@@ -58,8 +58,7 @@ def restart_window(run_id: UUID) -> None:
 def mark_canaries(run_id: UUID, count: int) -> None:
     """Choose the items to send first: the newest of each type and target, but only the first item of a stream."""
     if count:
-        with connection.cursor() as cursor:
-            cursor.execute(_MARK_CANARIES_SQL, [run_id, count])
+        execute(_MARK_CANARIES_SQL, [run_id, count])
 
 
 def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int], int]:
@@ -81,9 +80,7 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     build = run.generation if run.kind == RunKind.BUILD_RETRY else None
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params)
-        counts = dict(cursor.fetchall())
+    counts = dict(fetch_all("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params))
     skipped = counts.pop(None, 0)
     return counts, skipped
 
@@ -93,9 +90,7 @@ def lock_groups(item_ids: list[UUID]) -> bool:
 
     If one is already being saved, return False and have the dispatcher try again.
     """
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_lock_item_groups(%s)", [item_ids])
-        (is_locked,) = cursor.fetchone()
+    is_locked = fetch_value("SELECT deadletters_lock_item_groups(%s)", [item_ids])
     if not is_locked:
         wake_dispatcher_after(LOCKED_RETRY_SECONDS)
     return bool(is_locked)
@@ -104,9 +99,7 @@ def lock_groups(item_ids: list[UUID]) -> bool:
 def skip_rejected_items(run_id: UUID, plan: Plan) -> int:
     """Skip the held, muted and changed letters among the next `SKIP_BATCH_SIZE`, and return their number."""
     params: list[Any] = [run_id, SKIP_BATCH_SIZE, plan.include_held]
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_skip_rejected_items(%s, %s, %s)", params)
-        return int(cursor.fetchone()[0])
+    return int(fetch_value("SELECT deadletters_skip_rejected_items(%s, %s, %s)", params))
 
 
 def skip_waiting_items(run_id: UUID) -> int:
@@ -118,13 +111,9 @@ def skip_waiting_items(run_id: UUID) -> int:
 
 def time_out_items(run_id: UUID, sent_by: datetime) -> int:
     """Stop waiting for up to `MAX_ENDED_ITEMS` items in flight, and return their number. They are not failures."""
-    params: list[Any] = [run_id, sent_by, MAX_ENDED_ITEMS]
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_end_wait(%s, %s, %s)", params)
-        return int(cursor.fetchone()[0])
+    return int(fetch_value("SELECT deadletters_end_wait(%s, %s, %s)", [run_id, sent_by, MAX_ENDED_ITEMS]))
 
 
 def withdraw_blocked_items(run_id: UUID) -> None:
     """Take back sent items that cannot run because an earlier letter failed again and blocks their stream."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_withdraw_blocked_items(%s, %s)", [SKIP_BATCH_SIZE, run_id])
+    execute("SELECT deadletters_withdraw_blocked_items(%s, %s)", [SKIP_BATCH_SIZE, run_id])

@@ -3,10 +3,11 @@
 from datetime import timedelta
 from typing import Any
 
-from django.db import connection, transaction
+from django.db import transaction
 
 from deadletters.connectors.remote import claims
 from deadletters.core import wakeups
+from queues.db import fetch_value
 
 LOST_AFTER = timedelta(minutes=5)
 """How long a recovering letter may have no queued message. An external writer may not have committed yet."""
@@ -38,11 +39,9 @@ def sweep() -> int:
             break
     for sql in _SWEEPS:
         for _ in range(MAX_BATCHES):
-            with connection.cursor() as cursor:
-                cursor.execute(sql, params)
-                (count,) = cursor.fetchone()
-                if not count:
-                    break
-                wakeups.wake_dispatcher()
+            count = fetch_value(sql, params)
+            if not count:
+                break
+            wakeups.wake_dispatcher()
             total += count
     return total

@@ -17,6 +17,7 @@ from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIden
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import Cause, OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX
+from queues.db import fetch_value
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Result
 from queues.logs import get_logger
@@ -239,8 +240,5 @@ def write_log(results: Sequence[Result]) -> None:
                 "generation": conf().generation,
             }
         )
-    if entries:
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT queues_append_delivery_log(%s)", [json.dumps(entries)])
-            if cursor.fetchone()[0] < 0:
-                log.error("delivery_log_not_written", source=source, entries=len(entries))
+    if entries and fetch_value("SELECT queues_append_delivery_log(%s)", [json.dumps(entries)]) < 0:
+        log.error("delivery_log_not_written", source=source, entries=len(entries))

@@ -5,10 +5,9 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db import connection
-
 from queues.core.dead_letters import LoadedRecovery
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.db import fetch_all
 from queues.store.arrays import uuid_array
 
 
@@ -65,6 +64,5 @@ _QUERIES = {
 
 def load_bodies(source: str, message_ids: Sequence[UUID]) -> dict[int, Body]:
     """Return the bodies of those messages that still exist, keyed by position."""
-    with connection.cursor() as cursor:
-        cursor.execute(_QUERIES[source], [uuid_array(message_ids)])
-        return {position: Body(*columns) for position, *columns in cursor.fetchall()}
+    rows = fetch_all(_QUERIES[source], [uuid_array(message_ids)])
+    return {position: Body(*columns) for position, *columns in rows}

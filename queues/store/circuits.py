@@ -6,9 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from django.db import connection
-
 from queues.conf import conf
+from queues.db import fetch_all
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,6 +52,5 @@ def update_circuits(statuses: Sequence[DestinationStatus]) -> list[CircuitChange
         conf().backoff_factor,
         timedelta(seconds=conf().backoff_max_seconds),
     ]
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", params)
-        return [CircuitChange(*row) for row in cursor.fetchall()]
+    rows = fetch_all("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", params)
+    return [CircuitChange(*row) for row in rows]

@@ -13,13 +13,12 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db import connection
-
 from queues.conf import conf
 from queues.core.dead_letters import MessageIdentity
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import FailureReason
 from queues.core.sources import Queue
+from queues.db import execute, fetch_all, fetch_value
 from queues.sql import WORK_TABLES
 from queues.store.arrays import uuid_array
 
@@ -72,7 +71,7 @@ class ClaimedMessage(NamedTuple):
 
 def admit_streams(queue: Queue) -> bool:
     """Make a batch of new and changed streams claimable. Return True if there may be more."""
-    return bool(_fetch(f"SELECT queues_admit_streams_{queue.source}(%s, %s)", queue.name, ADMISSION_BATCH_SIZE)[0][0])
+    return bool(fetch_value(f"SELECT queues_admit_streams_{queue.source}(%s, %s)", [queue.name, ADMISSION_BATCH_SIZE]))
 
 
 _next_lane_page: dict[Queue, str] = {}
@@ -81,7 +80,7 @@ _next_lane_page: dict[Queue, str] = {}
 def list_lanes(queue: Queue) -> list[str]:
     """Return up to LANE_PAGE_SIZE lanes that contain messages. If there are more, each call returns the next page."""
     start = _next_lane_page.pop(queue, "")
-    rows = _fetch(f"SELECT * FROM queues_list_lanes_{queue.source}(%s, %s, %s)", queue.name, start, LANE_PAGE_SIZE)
+    rows = fetch_all(f"SELECT * FROM queues_list_lanes_{queue.source}(%s, %s, %s)", [queue.name, start, LANE_PAGE_SIZE])
     if len(rows) == LANE_PAGE_SIZE:
         _next_lane_page[queue] = rows[-1][0]
     return [lane for (lane,) in rows]
@@ -94,7 +93,7 @@ def find_due_lanes(
     due: dict[str, list[ClaimKind]] = {}
     if lanes:
         statement = f"SELECT * FROM queues_due_lanes_{queue.source}(%s, %s, %s)"
-        for lane, kind in _fetch(statement, queue.name, list(lanes), min_overdue):
+        for lane, kind in fetch_all(statement, [queue.name, list(lanes), min_overdue]):
             due.setdefault(lane, []).append(ClaimKind(kind))
     return due
 
@@ -102,14 +101,14 @@ def find_due_lanes(
 def find_outgoing(message: MessageIdentity) -> ClaimedMessage | None:
     """Return the current outbox row of a message, in any delivery cycle."""
     statement = "SELECT * FROM queues_claimed_wh_outbox WHERE message_id = %s AND position = %s"
-    return next((ClaimedMessage(*row) for row in _fetch(statement, message.message_id, message.position)), None)
+    return next((ClaimedMessage(*row) for row in fetch_all(statement, [message.message_id, message.position])), None)
 
 
 def delete_outgoing(message_id: UUID) -> bool:
     """Delete an outbox message as published, whatever its lease. Return False if it is gone. Needs a transaction."""
     # This locks the stream first, and ends its wait for the message's next attempt.
-    _fetch("SELECT queues_run_now_wh_outbox(%s)", message_id)
-    return bool(_fetch("SELECT queues_record_wh_outbox(%s, '[]')", uuid_array([message_id]))[0][0])
+    execute("SELECT queues_run_now_wh_outbox(%s)", [message_id])
+    return bool(fetch_value("SELECT queues_record_wh_outbox(%s, '[]')", [uuid_array([message_id])]))
 
 
 @dataclass(frozen=True)
@@ -144,13 +143,14 @@ class Lease:
         elif after:
             params += [after.scheduled_for, after.position]
         placeholders = ", ".join(["%s"] * len(params))
-        rows = _fetch(f"SELECT * FROM queues_claim_{kind}_{self.queue.source}({placeholders})", *params)
+        rows = fetch_all(f"SELECT * FROM queues_claim_{kind}_{self.queue.source}({placeholders})", params)
         return [ClaimedMessage(*row) for row in rows]
 
     def get_messages(self, message_ids: Collection[UUID]) -> list[ClaimedMessage]:
         """Return the current rows of those messages that are still held under this lease."""
         statement = f"SELECT * FROM queues_leased_messages_{self.queue.source}(%s, %s, %s)"
-        return [ClaimedMessage(*row) for row in _fetch(statement, self.queue.name, self.token, uuid_array(message_ids))]
+        rows = fetch_all(statement, [self.queue.name, self.token, uuid_array(message_ids)])
+        return [ClaimedMessage(*row) for row in rows]
 
     def record_start(self, message_id: UUID) -> None:
         """Count an attempt before the handler is called. Raises LeaseLost."""
@@ -170,8 +170,8 @@ class Lease:
         """
         if expected := len(succeeded) + len(retries):
             statement = f"SELECT queues_record_{self.queue.source}(%s, %s, %s, %s)"
-            rows = _fetch(statement, uuid_array(succeeded), json.dumps(retries), self.token, uuid_array(stream_ids))
-            if rows[0][0] != expected:
+            params = [uuid_array(succeeded), json.dumps(retries), self.token, uuid_array(stream_ids)]
+            if fetch_value(statement, params) != expected:
                 raise LeaseLost
 
     def renew(self, rows: Collection[ClaimedMessage]) -> int:
@@ -188,16 +188,10 @@ class Lease:
     def release_all(self) -> None:
         """Release everything held under this lease. Scans the table, because lease tokens are not indexed."""
         source = self.queue.source
-        messages = _fetch(f"SELECT {WORK_TABLES[source]['id']} FROM {source} WHERE lease_token = %s", self.token)
-        streams = _fetch("SELECT stream_id FROM wh_streams WHERE lease_token = %s", self.token)
+        messages = fetch_all(f"SELECT {WORK_TABLES[source]['id']} FROM {source} WHERE lease_token = %s", [self.token])
+        streams = fetch_all("SELECT stream_id FROM wh_streams WHERE lease_token = %s", [self.token])
         self.release([row[0] for row in messages], [row[0] for row in streams])
 
     def _call(self, function: str, *params: Any) -> Any:
         statement = f"SELECT queues_{function}_{self.queue.source}(%s, %s{', %s' * len(params)})"
-        return _fetch(statement, self.queue.name, self.token, *params)[0][0]
-
-
-def _fetch(statement: str, *params: Any) -> list[tuple[Any, ...]]:
-    with connection.cursor() as cursor:
-        cursor.execute(statement, params)
-        return list(cursor.fetchall())
+        return fetch_value(statement, [self.queue.name, self.token, *params])

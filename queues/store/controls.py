@@ -3,12 +3,10 @@
 from collections.abc import Sequence
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
 from uuid import UUID
 
-from django.db import connection
-
 from queues.core.sources import STOPPED_UNTIL
+from queues.db import execute, fetch_all, fetch_value
 
 
 class StopResult(StrEnum):
@@ -32,7 +30,7 @@ def stop(source: str, message_id: UUID) -> StopResult | None:
 
     Locks the stream and the message until the transaction ends.
     """
-    code = _fetch_value(f"SELECT queues_stop_{source}(%s, %s)", [message_id, STOPPED_UNTIL])
+    code = fetch_value(f"SELECT queues_stop_{source}(%s, %s)", [message_id, STOPPED_UNTIL])
     return None if code is None else StopResult(code)
 
 
@@ -41,31 +39,24 @@ def run_now(source: str, message_id: UUID) -> RunNowResult | None:
 
     Locks the stream and the message until the transaction ends.
     """
-    code = _fetch_value(f"SELECT queues_run_now_{source}(%s)", [message_id])
+    code = fetch_value(f"SELECT queues_run_now_{source}(%s)", [message_id])
     return None if code is None else RunNowResult(code)
 
 
 def lock_message_stream(source: str, message_id: UUID) -> None:
     """Lock the stream of a message, if it has one, for the caller's transaction."""
-    with connection.cursor() as cursor:
-        cursor.execute(f"SELECT FROM queues_lock_stream_{source}(%s)", [message_id])
+    execute(f"SELECT FROM queues_lock_stream_{source}(%s)", [message_id])
 
 
 def unblock_stream(queue: str, stream_id: UUID) -> bool:
     """Unblock a stream that a dead letter blocks. Return False if it is not blocked."""
-    return bool(_fetch_value("SELECT queues_unblock_stream(%s, %s)", [queue, stream_id]))
+    return bool(fetch_value("SELECT queues_unblock_stream(%s, %s)", [queue, stream_id]))
 
 
 def database_now() -> datetime:
     """Return the time on the database clock, which decides when messages are due and leases expire."""
-    now: datetime = _fetch_value("SELECT clock_timestamp()", [])
+    now: datetime = fetch_value("SELECT clock_timestamp()")
     return now
-
-
-def _fetch_value(statement: str, params: Sequence[Any]) -> Any:
-    with connection.cursor() as cursor:
-        cursor.execute(statement, params)
-        return cursor.fetchone()[0]
 
 
 _COUNT_MESSAGES_SQL = """
@@ -91,6 +82,5 @@ def count_stream_messages(streams: Sequence[tuple[str, UUID]], limit: int) -> di
     if not streams:
         return {}
     queues, ids = zip(*streams, strict=True)
-    with connection.cursor() as cursor:
-        cursor.execute(_COUNT_MESSAGES_SQL, [list(queues), list(ids), limit, limit, limit])
-        return {(queue, stream_id): count for queue, stream_id, count in cursor.fetchall()}
+    rows = fetch_all(_COUNT_MESSAGES_SQL, [list(queues), list(ids), limit, limit, limit])
+    return {(queue, stream_id): count for queue, stream_id, count in rows}

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from django.db import connection
 
 from queues.core.sources import SOURCES
+from queues.db import fetch_value
 
 ROLL_UP_BATCH_SIZE = 20_000
 """Deltas rolled up per transaction."""
@@ -47,11 +48,9 @@ def get_counters() -> Mapping[str, Counters]:
 def roll_up(limit: int = 1_000_000) -> int:
     """Add pending deltas to the totals, in batches until `limit` is reached. Return the number processed."""
     total = 0
-    with connection.cursor() as cursor:
-        while total < limit:
-            cursor.execute("SELECT queues_roll_up_counters(%s)", [ROLL_UP_BATCH_SIZE])
-            (count,) = cursor.fetchone()
-            if not count:
-                break
-            total += count
+    while total < limit:
+        count = fetch_value("SELECT queues_roll_up_counters(%s)", [ROLL_UP_BATCH_SIZE])
+        if not count:
+            break
+        total += count
     return total

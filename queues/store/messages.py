@@ -8,10 +8,11 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import connection, transaction
+from django.db import transaction
 
 from queues.core.messages import MAX_NAME_LENGTH
 from queues.core.registry import registry
+from queues.db import fetch_all
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -83,18 +84,14 @@ def insert_outgoing(row: MessageRow, destination: str) -> bool:
 
 
 def _insert(statement: str, rows: Sequence[Mapping[str, Any]]) -> set[UUID]:
-    with connection.cursor() as cursor:
-        cursor.execute(statement, [json.dumps(rows)])
-        return {row[0] for row in cursor.fetchall()}
+    return {row[0] for row in fetch_all(statement, [json.dumps(rows)])}
 
 
 def record_ids(message_ids: Sequence[UUID]) -> set[UUID]:
     """Record ids for deduplication, and return those that were not recorded before."""
     if not message_ids:
         return set()
-    with connection.cursor() as cursor:
-        cursor.execute(_RECORD_IDS, [sorted(set(message_ids))])
-        return {message_id for message_id, is_new in cursor.fetchall() if is_new}
+    return {message_id for message_id, is_new in fetch_all(_RECORD_IDS, [sorted(set(message_ids))]) if is_new}
 
 
 def _serialize(row: MessageRow) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from threading import Timer
 from django.db import Error as DatabaseError
 from django.db import connection, transaction
 
+from queues.db import fetch_all, fetch_value
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -22,9 +23,9 @@ def create_upcoming(months: int) -> int:
 
     A partition that cannot be created, for example by a role that does not own the table, causes only a warning.
     """
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT created, missing, error FROM queues_create_log_partitions(%s)", [months])
-        created, missing, error = cursor.fetchone()
+    [(created, missing, error)] = fetch_all(
+        "SELECT created, missing, error FROM queues_create_log_partitions(%s)", [months]
+    )
     if missing:
         hint = "Delivery continues. If this persists, run `manage.py migrate` as the role that owns the tables."
         log.warning("delivery_log_partitions_missing", missing=missing, error=error, hint=hint)
@@ -33,11 +34,8 @@ def create_upcoming(months: int) -> int:
 
 def exists_for_next_month() -> bool:
     """Return True if next month has a partition."""
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT to_regclass('delivery_log_' || to_char(now() AT TIME ZONE 'UTC' + interval '1 month', 'YYYY_MM'))"
-        )
-        return cursor.fetchone()[0] is not None
+    sql = "SELECT to_regclass('delivery_log_' || to_char(now() AT TIME ZONE 'UTC' + interval '1 month', 'YYYY_MM'))"
+    return fetch_value(sql) is not None
 
 
 def drop_expired(days: int) -> int:
@@ -46,12 +44,8 @@ def drop_expired(days: int) -> int:
     Must run outside a transaction. Each partition is marked, detached and dropped in separate steps. The mark lets
     the next call finish an interrupted drop, without touching tables that an administrator detached to archive.
     """
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT relname, attached, pending FROM queues_expired_log_partitions(%s) ORDER BY relname LIMIT %s",
-            [days, MAX_DROPS_PER_CALL],
-        )
-        partitions = cursor.fetchall()
+    sql = "SELECT relname, attached, pending FROM queues_expired_log_partitions(%s) ORDER BY relname LIMIT %s"
+    partitions = fetch_all(sql, [days, MAX_DROPS_PER_CALL])
     dropped = 0
     for name, is_attached, is_detach_pending in partitions:
         try:

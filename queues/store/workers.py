@@ -8,6 +8,8 @@ from uuid import UUID
 
 from django.db import connection
 
+from queues.db import execute
+
 
 class RunningMessage(NamedTuple):
     """A message whose handler has been running for `seconds`."""
@@ -41,19 +43,15 @@ def save_heartbeat(
     if running:
         message = json.dumps({"id": str(running.message_id), "type": running.message_type, "attempt": running.attempt})
         seconds = running.seconds
-    with connection.cursor() as cursor:
-        cursor.execute(
-            _SAVE_HEARTBEAT, [instance_id, service, host, process_id, json.dumps(metadata), message, seconds]
-        )
+    execute(_SAVE_HEARTBEAT, [instance_id, service, host, process_id, json.dumps(metadata), message, seconds])
 
 
 def mark_stopped(instance_id: UUID) -> None:
     """Record that a process or worker has exited, without renewing its heartbeat."""
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "UPDATE wh_service_instances SET metadata = metadata || %s::jsonb WHERE instance_id = %s",
-            [json.dumps({"draining": None, "message": None, "is_stopped": True}), instance_id],
-        )
+    execute(
+        "UPDATE wh_service_instances SET metadata = metadata || %s::jsonb WHERE instance_id = %s",
+        [json.dumps({"draining": None, "message": None, "is_stopped": True}), instance_id],
+    )
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID
 
-from queues.db import fetch_all
+from queues.db import fetch_all, fetch_value
 
 
 @dataclass
@@ -67,11 +67,8 @@ def count_by_group(group_ids: Sequence[UUID]) -> Mapping[UUID, LetterCounts]:
 
 def count_by_fingerprint(fingerprint: str, version: int) -> int:
     """Return the number of letters with a fingerprint, even if it has no group yet."""
-    ((count,),) = fetch_all(
-        "SELECT coalesce(sum(n), 0) FROM deadletters_group_totals WHERE fingerprint = %s AND version = %s",
-        [fingerprint, version],
-    )
-    return int(count)
+    sql = "SELECT coalesce(sum(n), 0) FROM deadletters_group_totals WHERE fingerprint = %s AND version = %s"
+    return int(fetch_value(sql, [fingerprint, version]))
 
 
 def get_hourly_counts(

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from uuid import UUID
 
-from django.db import connection
+from queues.db import execute, fetch_value
 
 
 class RecoverResult(StrEnum):
@@ -28,19 +28,16 @@ class RecoverResult(StrEnum):
 
 def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
     """Put the letter's message back in its queue. Return None if there is no such letter. See `sql/recover.sql`."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
-        (code,) = cursor.fetchone()
+    code = fetch_value("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
     return None if code is None else RecoverResult(code)
 
 
 def unblock_streams(dead_letter_ids: Sequence[UUID]) -> None:
     """Remove the blocks of locked letters on their streams. See `sql/triage.sql`."""
-    with connection.cursor() as cursor:
-        # Each call locks a stream. A consistent order prevents deadlocks.
-        cursor.execute(
-            "SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l"
-            " WHERE dead_letter_id = ANY (%s) AND stream_id IS NOT NULL"
-            " ORDER BY concat_ws(':', source_table, perspective_name), stream_id",
-            [list(dead_letter_ids)],
-        )
+    # Each call locks a stream. A consistent order prevents deadlocks.
+    execute(
+        "SELECT deadletters_unblock_stream(l) FROM wh_dead_letters l"
+        " WHERE dead_letter_id = ANY (%s) AND stream_id IS NOT NULL"
+        " ORDER BY concat_ws(':', source_table, perspective_name), stream_id",
+        [list(dead_letter_ids)],
+    )

@@ -4,12 +4,11 @@ from collections.abc import Mapping, Set
 from dataclasses import dataclass
 from datetime import datetime
 
-from django.db import connection
-
 from deadletters.operations.queries import pauses
 from queues import stats
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.sources import PERSPECTIVES, SOURCES, STOPPED_UNTIL
+from queues.db import fetch_all
 from queues.models import Source, SourcePause
 
 SCAN_LIMIT = 1_000
@@ -134,9 +133,7 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
         "limit": SCAN_LIMIT,
         "count_cap": COUNT_CAP,
     }
-    with connection.cursor() as cursor:
-        cursor.execute(query, params)
-        rows = cursor.fetchall()
+    rows = fetch_all(query, params)
 
     counts = dict.fromkeys(STATES, 0)
     capped: set[str] = set()

@@ -7,9 +7,9 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from django.db import connection
 from django.db.models import Q
 
+from queues.db import fetch_all
 from queues.models import ServiceInstance
 
 MAX_WORKERS = 200
@@ -77,9 +77,7 @@ def get_unhandled_lanes(workers: Sequence[Worker], *, now: datetime) -> Sequence
     alive = [worker for worker in workers if worker.is_alive]
     types = {name for worker in alive for name in worker.types}
     perspectives = {name for worker in alive for name in worker.perspectives}
-    with connection.cursor() as cursor:
-        cursor.execute(_DUE_LANES_SQL, {"now": now, "limit": SCAN_LIMIT})
-        due_types, due_perspectives = cursor.fetchone()
+    due_types, due_perspectives = fetch_all(_DUE_LANES_SQL, {"now": now, "limit": SCAN_LIMIT})[0]
     return [*sorted(set(due_types) - types), *sorted(set(due_perspectives) - perspectives)][:MAX_NAMES]
 
 

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 from uuid import UUID, uuid4
 
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor, record_many
@@ -50,6 +50,7 @@ from queues.conf import classifiers, conf
 from queues.core.outcomes import Cause, ErrorAction, FailureReason, OutcomeKind, classify_error
 from queues.core.registry import registry
 from queues.core.sources import INBOX
+from queues.db import execute, fetch_value
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.store.controls import database_now
 
@@ -172,8 +173,7 @@ def create_history() -> int:
     if DeadLetter.objects.exists():
         return 0
     now = database_now()
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT queues_create_log_partitions(1, %s)", [now - WEEK])
+    execute("SELECT queues_create_log_partitions(1, %s)", [now - WEEK])
     for build, age in {**EARLIER_BUILDS, conf().generation: CURRENT_BUILD_AGE}.items():
         Generation.objects.update_or_create(
             service=conf().service,
@@ -323,12 +323,10 @@ def _dead_letter(
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
     }
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_now => %s)",
-            [INBOX, json.dumps([move]), build, failed_at],
-        )
-        letter_id: UUID = cursor.fetchone()[0]
+    letter_id: UUID = fetch_value(
+        "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_now => %s)",
+        [INBOX, json.dumps([move]), build, failed_at],
+    )
     return letter_id
 
 
@@ -393,15 +391,12 @@ def _recover(
     )
 
     recovered_count = len(letter_ids) - incident.failed_again
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT deadletters_send_recovery_items(%s, %s, %s, NULL, interval '1 hour', false, %s)",
-            [[item.pk for item in items], run.actor, run.kind, started_at],
-        )
-        cursor.execute("DELETE FROM wh_inbox WHERE dead_letter_id = ANY (%s)", [letter_ids[:recovered_count]])
-        cursor.execute(
-            "SELECT deadletters_settle_recovered(%s, p_now => %s)", [letter_ids[:recovered_count], finished_at]
-        )
+    execute(
+        "SELECT deadletters_send_recovery_items(%s, %s, %s, NULL, interval '1 hour', false, %s)",
+        [[item.pk for item in items], run.actor, run.kind, started_at],
+    )
+    execute("DELETE FROM wh_inbox WHERE dead_letter_id = ANY (%s)", [letter_ids[:recovered_count]])
+    execute("SELECT deadletters_settle_recovered(%s, p_now => %s)", [letter_ids[:recovered_count], finished_at])
     for letter_id, order in zip(letter_ids[recovered_count:], orders[recovered_count:], strict=True):
         _dead_letter(letters[letter_id].source_id, incident, order, finished_at, now, cycle=2)
     if not incident.failed_again:

@@ -2,9 +2,8 @@
 
 from uuid import uuid4
 
-from django.db import connection
-
 from queues.core.sources import INBOX
+from queues.db import execute
 from queues.wakeups import wake
 
 RAW_PAYLOADS = {
@@ -19,10 +18,9 @@ RAW_PAYLOADS = {
 def send_bytes(scenario: str, order_id: str) -> None:
     """Insert the scenario's payload into the inbox, bypassing the validation in `send`."""
     raw = RAW_PAYLOADS[scenario] % order_id.encode()
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "INSERT INTO wh_inbox (message_id, message_type, event_data, envelope_raw, envelope_bytes)"
-            " VALUES (%s, 'shop.ImportOrder', '{}', %s, %s)",
-            [uuid4(), raw, len(raw)],
-        )
+    execute(
+        "INSERT INTO wh_inbox (message_id, message_type, event_data, envelope_raw, envelope_bytes)"
+        " VALUES (%s, 'shop.ImportOrder', '{}', %s, %s)",
+        [uuid4(), raw, len(raw)],
+    )
     wake(INBOX)
