@@ -28,7 +28,6 @@ from deadletters.models import (
     MessageSuccess,
     PolicyUpdateJob,
     RecoveryRun,
-    RunState,
     SourceWorker,
     SubjectDelta,
 )
@@ -109,8 +108,7 @@ def _has_new_workers() -> Q:
 
 
 def _has_due_runs() -> Q:
-    is_due = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
-    return Q(Exists(RecoveryRun.objects.filter(is_due)))
+    return Q(Exists(RecoveryRun.objects.filter(dispatcher.IS_DUE)))
 
 
 def import_letters(connector: Connector) -> bool:

@@ -26,3 +26,17 @@ def fetch_value(sql: str, params: Params = None) -> Any:
     """Execute a query and return the first column of its first row, or None if there is no row."""
     rows = fetch_all(sql, params)
     return rows[0][0] if rows else None
+
+
+def fetch_distinct(table: str, expression: str, *, where: str, limit: int, **params: Any) -> list[Any]:
+    """Return the first distinct values of an indexed expression, with one index lookup each. The SQL is trusted."""
+    sql = f"""
+        WITH RECURSIVE scan (value) AS (
+            (SELECT {expression} FROM {table} WHERE {where} ORDER BY 1 LIMIT 1)
+            UNION ALL
+            SELECT (SELECT {expression} FROM {table} WHERE {expression} > scan.value AND {where} ORDER BY 1 LIMIT 1)
+              FROM scan WHERE scan.value IS NOT NULL
+        )
+        SELECT value FROM scan WHERE value IS NOT NULL LIMIT {limit}
+    """  # noqa: S608 - callers pass constants
+    return [value for (value,) in fetch_all(sql, params)]

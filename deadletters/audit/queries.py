@@ -20,7 +20,7 @@ from deadletters.models import DeadLetter, FailureGroup, OperatorAction, Recover
 from deadletters.models.activity import NAME_PREFIX
 from queues.core.json_text import MAX_DEPTH
 from queues.core.payloads import measure_depth
-from queues.db import fetch_all
+from queues.db import fetch_distinct
 from queues.masking.text import mask_text
 
 COUNT_CAP = 10_000
@@ -121,18 +121,8 @@ def get_distinct_values(column: Literal["actor", "action"], *, user: Any) -> lis
     This is a loose index scan: it costs one index lookup per value, where DISTINCT would read every row.
     """
     value, table = f"left({column}, {NAME_PREFIX})", OperatorAction._meta.db_table
-    visible = "NOT action ^@ ANY (%s)"
-    sql = f"""
-        WITH RECURSIVE names AS (
-            (SELECT {value} AS name FROM {table} WHERE {visible} ORDER BY 1 LIMIT 1)
-            UNION ALL
-            SELECT (SELECT {value} FROM {table} WHERE {value} > names.name AND {visible} ORDER BY 1 LIMIT 1)
-              FROM names WHERE name IS NOT NULL
-        )
-        SELECT name FROM names WHERE name IS NOT NULL LIMIT {MAX_SUGGESTIONS}
-    """  # noqa: S608 - interpolates only constants
     hidden = list(_get_hidden_prefixes(user))
-    return [name for (name,) in fetch_all(sql, [hidden, hidden])]
+    return fetch_distinct(table, value, where="NOT action ^@ ANY (%(hidden)s)", limit=MAX_SUGGESTIONS, hidden=hidden)
 
 
 def with_targets(entries: Sequence[AuditEntry]) -> Sequence[AuditEntry]:

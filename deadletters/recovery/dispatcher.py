@@ -29,6 +29,7 @@ from queues.store.controls import database_now
 
 log = get_logger(__name__)
 
+IS_DUE = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
 MAX_ITEMS_PER_STEP = 1_000
 MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
@@ -60,8 +61,7 @@ def dispatch_run(run_id: UUID) -> None:
 
 
 def _lock_due_runs() -> QuerySet[RecoveryRun]:
-    is_due = Q(state__in=[RunState.PREPARING, RunState.RUNNING]) | Q(state=RunState.READY, starts_at__lte=Now())
-    return RecoveryRun.objects.select_for_update(skip_locked=True).filter(is_due)
+    return RecoveryRun.objects.select_for_update(skip_locked=True).filter(IS_DUE)
 
 
 @transaction.atomic

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from deadletters.filters import SOURCES
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryStatus, SubjectCount
-from queues.db import fetch_all
+from queues.db import fetch_distinct
 from queues.masking.text import mask_text
 from queues.models import Destination, PerspectiveSubscription
 
@@ -14,20 +14,6 @@ MAX_DISTINCT_VALUES = 500
 MAX_VALUES = 12
 INDEXED_LENGTH = 200
 """Characters that the type and owner indexes store. A value this long may be truncated and is not suggested."""
-
-# A loose index scan: one lookup per distinct value.
-_DISTINCT_VALUES = """
-WITH RECURSIVE scan (value) AS (
-    (SELECT left({column}, {length}) FROM wh_dead_letters
-      WHERE left({column}, {length}) >= '' ORDER BY 1 LIMIT 1)
-    UNION ALL
-    SELECT (SELECT left({column}, {length}) FROM wh_dead_letters
-             WHERE left({column}, {length}) > scan.value
-             ORDER BY 1 LIMIT 1)
-      FROM scan WHERE scan.value IS NOT NULL
-)
-SELECT value FROM scan WHERE value IS NOT NULL LIMIT %s
-"""
 
 
 def suggest_values(key: str, term: str) -> Sequence[str]:
@@ -73,5 +59,5 @@ def rank_matches(values: Iterable[str | None], term: str) -> Sequence[str]:
 
 
 def _get_distinct_values(column: str) -> list[str]:
-    sql = _DISTINCT_VALUES.format(column=column, length=INDEXED_LENGTH)
-    return [value for (value,) in fetch_all(sql, [MAX_DISTINCT_VALUES])]
+    prefix = f"left({column}, {INDEXED_LENGTH})"
+    return fetch_distinct("wh_dead_letters", prefix, where=f"{prefix} >= ''", limit=MAX_DISTINCT_VALUES)

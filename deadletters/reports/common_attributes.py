@@ -212,8 +212,7 @@ def _prefer_arguments(findings: list[CommonAttribute]) -> list[CommonAttribute]:
 def _get_newest(querysets: Sequence[QuerySet[DeadLetter]]) -> list[tuple[UUID, str]]:
     """Return the ID and type of the newest `SCAN_LIMIT` letters in disjoint querysets."""
     columns = ("dead_letter_id", "message_type", "dead_lettered_at")
-    first, *others = (letters.order_by(*listing.ORDER).values_list(*columns)[:SCAN_LIMIT] for letters in querysets)
-    rows = first.union(*others, all=True).order_by(*listing.ORDER)[:SCAN_LIMIT] if others else first
+    rows = listing.merge_newest((letters.values_list(*columns) for letters in querysets), SCAN_LIMIT)
     return [(pk, message_type) for pk, message_type, _failed_at in rows]
 
 

@@ -123,7 +123,7 @@ LETTER = Shape(
     detail=JSONText("masked_detail", null=True),
     subjects=List(Nested(LETTER_SUBJECT), detail.get_subjects),
     occurrences=List(Nested(OCCURRENCE)),
-    notes=List(Nested(NOTE), detail.get_notes),
+    notes=List(Nested(NOTE), lambda letter: detail.get_notes(dead_letter=letter)),
     call=Text(null=True, help_text="A task as a call with named arguments. Long values are shortened."),
     metadata=JSONText("contents.metadata.text", null=True),
     payload_version=Integer(lambda letter: letter.edited_version or 1),

@@ -3,7 +3,7 @@
 Label values come from fixed sets and the names of sources, never from messages, so the number of series is bounded.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 
@@ -15,22 +15,15 @@ from deadletters.connectors import Connector
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.filters import SOURCES, STATUSES
+from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
 from deadletters.operations.queries.depth import get_depth
 from deadletters.reports.health import Activity, Health
 from queues.core.sources import SHORT_NAMES
-from queues.db import fetch_all
 from queues.models import Destination, ServiceInstance
 from queues.store.controls import database_now
 from queues.store.counters import get_counters
 
-_LETTER_COUNTS_SQL = """
-SELECT source_table, recovery_status, sum(n)::bigint
-  FROM (SELECT source_table, recovery_status, n FROM deadletters_source_counts
-        UNION ALL
-        SELECT source_table, recovery_status, n FROM deadletters_group_deltas) counts
- GROUP BY 1, 2
-"""
 _ACTIVE_RUN_STATES = [state for state in RunState if state not in (RunState.STOPPED, RunState.FINISHED)]
 
 
@@ -48,13 +41,13 @@ class DatabaseCollector(Collector):
 
 def _collect_letters(now: datetime, connectors: Mapping[str, Connector]) -> Iterator[Metric]:
     source_names = {table: name for name, table in SOURCES.items()} | {name: name for name in connectors}
-    counts = Counter[tuple[str, int]]()
-    for source, status, count in fetch_all(_LETTER_COUNTS_SQL, []):
-        counts[source_names.get(source, "other"), status] += count
+    counts: defaultdict[str, Counter[int]] = defaultdict(Counter)
+    for source, by_status in count_by_source().items():
+        counts[source_names.get(source, "other")].update(by_status)
     letters = GaugeMetricFamily("deadletters_letters", "Dead letters.", labels=["source", "status"])
     for source in [*source_names.values(), "other"]:
         for status_name, status in STATUSES.items():
-            letters.add_metric([source, status_name], counts[source, status])
+            letters.add_metric([source, status_name], counts[source][status])
     yield letters
 
     open_letters = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING)

@@ -18,6 +18,7 @@ from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, group_rows, listing, lookup, sources, trends
 from deadletters.groups.queries.mutes import IsFullyMuted
+from deadletters.letters.queries.counts import count_by_source
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import (
     DeadLetter,
@@ -34,7 +35,6 @@ from deadletters.recovery.queries import build_retries, runs
 from deadletters.reports.sources import get_sources
 from deadletters.subjects import listing as subjects
 from queues import heartbeat
-from queues.db import fetch_all
 from queues.models import ServiceInstance
 
 TOP_GROUPS = 8
@@ -50,15 +50,6 @@ RECOVERY_SCAN_LIMIT = 10_000
 """The number of latest recoveries among which those of one source are looked for."""
 SUBJECT_SAMPLE_SIZE = 1_000
 """The number of a source's newest open letters from which its top subjects are chosen."""
-
-_COUNT_BY_STATUS = """
-SELECT recovery_status, sum(n)::bigint
-  FROM (SELECT source_table, recovery_status, n FROM deadletters_source_counts
-        UNION ALL
-        SELECT source_table, recovery_status, n FROM deadletters_group_deltas) c
- WHERE source_table = coalesce(%s, source_table)
- GROUP BY 1
-"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,7 +107,8 @@ class RecentBuild:
 
 def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     """Return the headline figures."""
-    by_status = Counter[int](dict(fetch_all(_COUNT_BY_STATUS, [source])))
+    by_source = count_by_source()
+    by_status = by_source[source] if source else sum(by_source.values(), Counter())
     last_hour_start = trends.LAST_HOUR.axis(now).start
     open_letters = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING)
     outcomes, is_rate_sampled = _count_outcomes(now, source)
@@ -132,7 +124,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
         open=by_status[RecoveryStatus.PENDING],
         held=by_status[RecoveryStatus.HELD],
         recovering=by_status[RecoveryStatus.RECOVERING],
-        last_hour=sum(count.failures for count in counts.get_minute_totals(last_hour_start, source)),
+        last_hour=sum(count.failures for count in counts.get_totals("minute", last_hour_start, source)),
         last_hour_start=last_hour_start,
         oldest=open_letters.only("dead_lettered_at", "message_type").order_by("dead_lettered_at", "pk").first(),
         completed=outcomes.total() - without_result,
@@ -216,13 +208,7 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
     states = [RunState.PREPARING, RunState.READY, RunState.RUNNING, RunState.PAUSED]
     unfinished = sources.get_runs(source).filter(state__in=states).exclude(state=RunState.READY, starts_at=None)
     newest = list(unfinished.order_by("-created_at", "-run_id")[:UNFINISHED_RUNS])
-    totals = runs.count_items_by_run([run.run_id for run in newest])
-    groups = lookup.get_groups_by_id(run.group_id for run in newest if run.group_id)
-    rows = [
-        runs.RunRow(run=run, totals=totals[run.run_id], group=groups.get(run.group_id) if run.group_id else None)
-        for run in newest
-    ]
-    return CursorPage(rows=rows, total=unfinished.values("pk")[: COUNT_CAP + 1].count())
+    return CursorPage(rows=runs.build_rows(newest), total=unfinished.values("pk")[: COUNT_CAP + 1].count())
 
 
 def get_latest_builds(source: str | None = None) -> Sequence[RecentBuild]:

@@ -1,12 +1,12 @@
 """The state of each source, for the Sources page."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import Q, Sum
+from django.db.models import Q
 from django.utils.timesince import timeuntil
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -18,7 +18,8 @@ from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.workers import WorkerSummary, has_workers, list_workers, summarize_workers
-from deadletters.models import ConnectorState, GroupDelta, RecoveryStatus, SourceCount, SourceToken, SourceWorker
+from deadletters.letters.queries.counts import count_by_source
+from deadletters.models import ConnectorState, RecoveryStatus, SourceToken, SourceWorker
 from deadletters.reports.health import get_grace
 from queues.masking.text import mask_and_truncate
 
@@ -127,13 +128,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
     connectors = load_all_connectors()
     states = {state.name: state for state in ConnectorState.objects.defer("cursor").order_by("name")}
     names = [name for name in {**connectors, **states} if only in (None, name)]
-    rolled_up, pending = (
-        model.objects.filter(source_table__in=names).values_list("source_table", "recovery_status").annotate(Sum("n"))
-        for model in (SourceCount, GroupDelta)
-    )
-    counts = Counter[tuple[str, int]]()
-    for name, status, total in rolled_up.union(pending, all=True):
-        counts[name, status] += int(total)
+    counts = count_by_source(source_table__in=names)
     with_workers = [name for name in names if has_workers(connectors.get(name))]
     summaries, workers = summarize_workers(), list_workers(with_workers)
     unclaimed = _count_unclaimed(only)
@@ -148,8 +143,8 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
             workers=workers[name],
             unclaimed=unclaimed[name],
             tokens=tokens[name],
-            open=counts[name, RecoveryStatus.PENDING],
-            redelivered=counts[name, RecoveryStatus.REDELIVERED],
+            open=counts[name][RecoveryStatus.PENDING],
+            redelivered=counts[name][RecoveryStatus.REDELIVERED],
             now=now,
         )
         for name in names

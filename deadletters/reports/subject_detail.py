@@ -17,7 +17,7 @@ from deadletters.core.labels import source_label
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.filters import Cursor, CursorPage
-from deadletters.letters.queries.detail import MAX_NOTES, get_stream_name
+from deadletters.letters.queries.detail import get_stream_name
 from deadletters.letters.queries.listing import get_cursor
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
 from deadletters.letters.queries.timeline import Event, Timeline
@@ -194,11 +194,6 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
         related=list(related[:MAX_RELATED]),
         sample_size=len(letters),
     )
-
-
-def get_notes(subject_key: UUID) -> Sequence[Note]:
-    """Return the latest notes on the subject itself, newest first."""
-    return list(Note.objects.filter(subject_key=subject_key).order_by("-written_at", "-id")[:MAX_NOTES])
 
 
 def count_by_status(subject_type: str, subject_id: str) -> Mapping[int, int]:

@@ -30,6 +30,7 @@ from deadletters.erasure import services as erasure
 from deadletters.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.letters import services
 from deadletters.letters.queries import counts
+from deadletters.letters.queries.detail import get_notes
 from deadletters.models import RecoveryStatus
 from deadletters.reports import subject_detail
 from deadletters.subjects import fields as subject_fields
@@ -220,7 +221,7 @@ def _get_notes_context(request: HttpRequest, subject_type: str, subject_id: str)
     refusal = explain_selection_refusal(request.user, permissions.TRIAGE, select_subject_letters(key))
     return {
         "refusal": refusal,
-        "notes": subject_detail.get_notes(key),
+        "notes": get_notes(subject_key=key),
         "note_url": _build_url("subject_add_note", subject_type, subject_id),
         "note_key": key,
         "max_note": services.MAX_NOTE,

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 from uuid import UUID
 
 from queues.db import fetch_all, fetch_value
@@ -98,34 +98,16 @@ def get_hourly_counts(
     return counts
 
 
-def get_hourly_totals(since: datetime, source: str | None = None) -> Sequence[FailureCount]:
-    """Return the hourly counts of all groups combined, oldest first."""
-    rows = fetch_all(
-        """
-        SELECT hour, generation, sum(occurrence_count)::bigint
-          FROM (SELECT hour, generation, source_table, occurrence_count FROM deadletters_hourly_totals
+def get_totals(unit: Literal["hour", "minute"], since: datetime, source: str | None = None) -> Sequence[FailureCount]:
+    """Return the counts of all groups combined, oldest first. Counts by minute are stored only for two hours."""
+    table = "deadletters_hourly_totals" if unit == "hour" else "deadletters_minute_totals"
+    sql = f"""
+        SELECT {unit}, generation, sum(occurrence_count)::bigint
+          FROM (SELECT {unit}, generation, source_table, occurrence_count FROM {table}
                 UNION ALL
-                SELECT date_trunc('hour', minute, 'UTC'), generation, source_table, occurrence_count
-                  FROM deadletters_group_deltas) h
-         WHERE hour >= %s AND source_table = coalesce(%s, source_table)
+                SELECT date_trunc('{unit}', minute, 'UTC'), generation, source_table, occurrence_count
+                  FROM deadletters_group_deltas) t
+         WHERE {unit} >= %s AND source_table = coalesce(%s, source_table)
          GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
-        """,
-        [since, source],
-    )
-    return [FailureCount(*row) for row in rows]
-
-
-def get_minute_totals(since: datetime, source: str | None = None) -> Sequence[FailureCount]:
-    """Return the counts by minute of all groups combined, oldest first. Only the last two hours are stored."""
-    rows = fetch_all(
-        """
-        SELECT minute, generation, sum(occurrence_count)::bigint
-          FROM (SELECT minute, generation, source_table, occurrence_count FROM deadletters_minute_totals
-                UNION ALL
-                SELECT minute, generation, source_table, occurrence_count FROM deadletters_group_deltas) m
-         WHERE minute >= %s AND source_table = coalesce(%s, source_table)
-         GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
-        """,
-        [since, source],
-    )
-    return [FailureCount(*row) for row in rows]
+    """  # noqa: S608 - built from constants
+    return [FailureCount(*row) for row in fetch_all(sql, [since, source])]

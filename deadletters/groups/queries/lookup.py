@@ -15,7 +15,6 @@ FingerprintKey = tuple[str, int]
 
 MAX_FINGERPRINTS = 50
 """The most fingerprints that a group can have. Listing a group's letters takes one index scan for each."""
-MAX_NOTES = 100
 MAX_ERROR_LENGTH = 70_000
 """Characters of the sample error that are loaded, which is more than a page shows."""
 
@@ -68,11 +67,6 @@ def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
     fields = ("dead_letter_id", "source_table", "message_type", "generation", "cause")
     row = letters.values(*fields, error=Left("error_text", MAX_ERROR_LENGTH)).first()
     return DeadLetter(error_text=row["error"], **{name: row[name] for name in fields}) if row else None
-
-
-def get_notes(group: FailureGroup) -> Sequence[Note]:
-    """Return a group's notes, newest first."""
-    return list(group.notes.order_by("-written_at", "-id")[:MAX_NOTES])
 
 
 def count_by_status(group: FailureGroup) -> Mapping[int, int]:

@@ -69,8 +69,8 @@ def get_group_trend(group: FailureGroup, span: Span, *, now: datetime, source: s
 def get_overall_trend(span: Span, *, now: datetime, source: str | None = None) -> BarChart:
     """Return the chart of all groups combined."""
     axis = span.axis(now)
-    get_totals = counts.get_minute_totals if span.step == MINUTE else counts.get_hourly_totals
-    return _build_chart(get_totals(axis.start, source), axis, sources.get_builds(source))
+    totals = counts.get_totals("minute" if span.step == MINUTE else "hour", axis.start, source)
+    return _build_chart(totals, axis, sources.get_builds(source))
 
 
 def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation]) -> BarChart:

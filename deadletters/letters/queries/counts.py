@@ -1,6 +1,6 @@
 """Count the letters that match a filter, using the counter tables where possible."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -85,14 +85,21 @@ def read_counters(filters: LetterFilter) -> LetterCount | None:
         "source_table": filters.source_table,
         "operator_disposition": filters.disposition_number,
     }
-    condition = Q(**{lookup: value for lookup, value in lookups.items() if value is not None})
-    rolled_up = SourceCount.objects.filter(condition).values_list("recovery_status").annotate(total=Sum("n"))
-    pending = GroupDelta.objects.filter(condition).values_list("recovery_status").annotate(total=Sum("n"))
-    by_status = Counter[int]()
+    by_source = count_by_source(**{lookup: value for lookup, value in lookups.items() if value is not None})
+    return sum_statuses(sum(by_source.values(), Counter()))
+
+
+def count_by_source(**lookups: object) -> defaultdict[str, Counter[int]]:
+    """Return the exact number of letters by source table and recovery status. `lookups` filter `SourceCount`."""
+    rolled_up, pending = (
+        model.objects.filter(**lookups).values_list("source_table", "recovery_status").annotate(Sum("n"))
+        for model in (SourceCount, GroupDelta)
+    )
+    counts: defaultdict[str, Counter[int]] = defaultdict(Counter)
     # One query reads both tables, so a concurrent roll-up cannot make a delta count twice.
-    for status, total in rolled_up.union(pending, all=True):
-        by_status[status] += total
-    return sum_statuses(by_status)
+    for source, status, total in rolled_up.union(pending, all=True):
+        counts[source][status] += int(total)
+    return counts
 
 
 def count_rows(rows: Iterable[LetterRow]) -> LetterCount:

@@ -121,9 +121,9 @@ def get_occurrences(letter: DeadLetter) -> Sequence[Occurrence]:
     return list(letter.occurrences.defer("failure_detail").order_by("-number")[:MAX_OCCURRENCES])
 
 
-def get_notes(letter: DeadLetter) -> Sequence[Note]:
-    """Return the letter's latest notes, newest first."""
-    return list(letter.notes.order_by("-written_at", "-id")[:MAX_NOTES])
+def get_notes(**target: object) -> Sequence[Note]:
+    """Return the latest notes on a `dead_letter`, a `group` or a `subject_key`, newest first."""
+    return list(Note.objects.filter(**target).order_by("-written_at", "-id")[:MAX_NOTES])
 
 
 def get_subjects(letter: DeadLetter) -> Sequence[DeadLetterSubject]:

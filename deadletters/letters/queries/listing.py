@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
@@ -39,6 +40,7 @@ from deadletters.models import (
 from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
 from deadletters.subjects.queries import get_subject_key
 
+SORT_KEY = ("dead_lettered_at", "dead_letter_id")
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
 COUNT_CAP = 10_000
 SEARCH_COUNT_CAP = 1_000
@@ -207,7 +209,7 @@ def select_for_action(
 
 def get_adjacent_querysets(filters: LetterFilter, cursor: Cursor, *, now: datetime) -> Sequence[QuerySet[DeadLetter]]:
     """Return querysets of the matching letters on either side of the cursor, each ordered nearest first."""
-    directions = [(newer_than(cursor), ("dead_lettered_at", "dead_letter_id")), (older_than(cursor), ORDER)]
+    directions = [(newer_than(cursor), SORT_KEY), (older_than(cursor), ORDER)]
     querysets = []
     for letters in _apply_indexed_filters(filters, now):
         for condition, ordering in directions:
@@ -384,7 +386,7 @@ def _search_payloads(
         remaining = [letters.filter(older_than(start)) for letters in candidates]
         try:
             with statement_timeout(deadline - time.monotonic()):
-                ends = _get_newest_keys(remaining, 1, offset=size - 1)
+                ends = merge_newest((letters.values_list(*SORT_KEY) for letters in remaining), 1, offset=size - 1)
             end = Cursor(at=ends[0][0], id=ends[0][1]) if ends else None
             window = [letters.filter(_up_to(end)) for letters in remaining]
             # The array hides the limit from the planner. It would expect an early match, and look up each payload.
@@ -393,7 +395,8 @@ def _search_payloads(
                 for letters in window
             ]
             with statement_timeout(deadline - time.monotonic()):
-                found += [pk for _at, pk in _get_newest_keys(matches, limit - len(found))]
+                keys = merge_newest((letters.values_list(*SORT_KEY) for letters in matches), limit - len(found))
+            found += [pk for _at, pk in keys]
         except DatabaseError as error:
             if not is_timeout(error):
                 raise
@@ -411,14 +414,9 @@ def _up_to(cursor: Cursor | None) -> Q:
     return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gte=cursor.id))
 
 
-def _get_newest_keys(
-    querysets: Sequence[QuerySet[DeadLetter]], limit: int, offset: int = 0
-) -> list[tuple[datetime, UUID]]:
-    """Return the newest `limit` sort keys that follow the first `offset` letters of any of the querysets."""
-    first, *others = (
-        letters.order_by(*ORDER).values_list("dead_lettered_at", "dead_letter_id")[offset : offset + limit]
-        for letters in querysets
-    )
+def merge_newest(querysets: Iterable[QuerySet[Any, Any]], limit: int, offset: int = 0) -> list[Any]:
+    """Return the newest `limit` rows that follow the first `offset` of any queryset. The rows must have `SORT_KEY`."""
+    first, *others = (letters.order_by(*ORDER)[offset : offset + limit] for letters in querysets)
     return list(first.union(*others, all=True).order_by(*ORDER)[:limit] if others else first)
 
 
@@ -460,7 +458,4 @@ def fetch(
     querysets: Sequence[QuerySet[DeadLetter]], after: Cursor | None, limit: int, *fields: str
 ) -> Sequence[DeadLetter]:
     """Return the newest letters after a cursor, with the list's columns and `fields` loaded."""
-    first, *others = (
-        letters.filter(older_than(after)).order_by(*ORDER).only(*LIST_FIELDS, *fields)[:limit] for letters in querysets
-    )
-    return list(first.union(*others, all=True).order_by(*ORDER)[:limit] if others else first)
+    return merge_newest((letters.filter(older_than(after)).only(*LIST_FIELDS, *fields) for letters in querysets), limit)

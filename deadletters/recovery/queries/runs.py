@@ -112,16 +112,18 @@ def list_runs(filters: RunFilter) -> CursorPage[RunRow]:
         queryset = queryset.filter(Q(created_at__lt=after.at) | Q(run_id__lt=after.id), created_at__lte=after.at)
     fetched = list(queryset[: filters.size + 1])
     runs = fetched[: filters.size]
-    totals = count_items_by_run([run.pk for run in runs])
-    groups = lookup.get_groups_by_id(run.group_id for run in runs if run.group_id)
     return CursorPage(
-        rows=[
-            RunRow(run=run, totals=totals[run.pk], group=groups.get(run.group_id) if run.group_id else None)
-            for run in runs
-        ],
+        rows=build_rows(runs),
         total=matching.values("pk")[: COUNT_CAP + 1].count(),
         next=Cursor(at=runs[-1].created_at, id=runs[-1].pk) if len(fetched) > filters.size else None,
     )
+
+
+def build_rows(runs: Sequence[RecoveryRun]) -> list[RunRow]:
+    """Load the item counts and the group of each run."""
+    totals = count_items_by_run([run.pk for run in runs])
+    groups = lookup.get_groups_by_id(run.group_id for run in runs if run.group_id)
+    return [RunRow(run=run, totals=totals[run.pk], group=run.group_id and groups.get(run.group_id)) for run in runs]
 
 
 def list_group_runs(group_id: UUID) -> Sequence[RunRow]:

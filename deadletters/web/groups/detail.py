@@ -26,6 +26,7 @@ from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
 from deadletters.letters.descriptions import described
 from deadletters.letters.queries import timeline
+from deadletters.letters.queries.detail import get_notes
 from deadletters.letters.queries.rows import with_subjects
 from deadletters.letters.services.notes import select_group_letters
 from deadletters.models import FailureGroup, GroupState
@@ -183,7 +184,7 @@ def _get_header_context(
 
 def _get_notes_context(request: HttpRequest, group: FailureGroup) -> dict[str, Any]:
     return {
-        "notes": lookup.get_notes(group),
+        "notes": get_notes(group=group),
         "note_url": add_source(reverse("deadletters:group_add_note", args=[group.pk]), get_source_filter(request)),
         "note_key": group.pk,
         "can_triage": request.user.has_perm(permissions.TRIAGE)

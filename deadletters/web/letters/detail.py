@@ -131,7 +131,7 @@ def get_list_query(request: HttpRequest) -> str:
 def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
     """Return the context of `components/notes.html`."""
     return {
-        "notes": queries.get_notes(letter),
+        "notes": queries.get_notes(dead_letter=letter),
         "note_url": reverse("deadletters:letter_add_note", args=[letter.pk]) + get_list_query(request),
         "note_key": letter.pk,
         "max_note": services.MAX_NOTE,

@@ -402,7 +402,7 @@ def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeyp
     oldest, newest = (create_letter(payload=PAYLOAD, dead_lettered_at=NOON + timedelta(hours=n)) for n in range(2))
     search.update_index()
     monkeypatch.setattr(listing, "FIRST_WINDOW", 1)
-    get_keys = listing._get_newest_keys
+    get_keys = listing.merge_newest
 
     def time_out_in_second_window(querysets, limit, offset=0):
         if offset:
@@ -410,7 +410,7 @@ def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeyp
                 cursor.execute("SET LOCAL statement_timeout = 1; SELECT pg_sleep(5)")
         return get_keys(querysets, limit, offset)
 
-    monkeypatch.setattr(listing, "_get_newest_keys", time_out_in_second_window)
+    monkeypatch.setattr(listing, "merge_newest", time_out_in_second_window)
 
     response = page.get("/letters/", {"payload": "quoted"})
     assert (get_row_ids(response), get_limits(response)) == ([newest.pk], {"deadline"})
