@@ -14,7 +14,7 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
-from queues.db import fetch_all
+from queues.db import fetch_all, fetch_value
 from queues.logs import get_logger
 from queues.store.arrays import uuid_array
 
@@ -117,6 +117,6 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
 @transaction.atomic(savepoint=False)
 def _confirm(times: Mapping[int, datetime | None]) -> None:
     rows = [{"id": token_id, "succeeded_at": at and at.astimezone(UTC).isoformat()} for token_id, at in times.items()]
-    ((ended_items,),) = fetch_all("SELECT deadletters_confirm(%s)", [json.dumps(rows)])
+    ended_items = fetch_value("SELECT deadletters_confirm(%s)", [json.dumps(rows)])
     if ended_items:
         wakeups.wake_dispatcher()

@@ -175,15 +175,11 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     yield f"{run.scope_label}: {count:,} letter{pluralize(count)} in run {run.run_id}"
     if left_out:
         yield f"  Left out, because your permission does not cover their sources: {left_out:,}"
-    for breakdown in (preview.sources, preview.types, preview.targets):
-        if breakdown is not None and breakdown.rows:
-            shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
-            others = (
-                f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"
-                if breakdown.other_letters
-                else ""
-            )
-            yield f"  {breakdown.title}: {shares}{others}"
+    for breakdown in preview.breakdowns:
+        shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
+        if breakdown.other_letters:
+            shares += f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"
+        yield f"  {breakdown.title}: {shares}"
     if preview.ages is not None:
         yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
     if preview.stream_count:
