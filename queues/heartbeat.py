@@ -23,6 +23,7 @@ The row of a Celery worker has these in place of `draining`:
 import os
 import socket
 import threading
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -35,6 +36,7 @@ from celery.signals import worker_init, worker_ready, worker_shutdown
 from celery.worker import state
 from django.db import Error
 from django.db.models import Q
+from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
 
@@ -180,7 +182,18 @@ def get_handled_types(perspective: str | None = None) -> set[str]:
 
 def get_live_builds() -> Sequence[Build]:
     """Return the builds of workers seen within INSTANCE_TIMEOUT_SECONDS, ordered by service and name."""
-    return workers.get_builds(conf().instance_timeout_seconds)
+    since = Now() - timedelta(seconds=conf().instance_timeout_seconds)
+    drains = Q(metadata__isnull=True) | ~Q(metadata__contains={"drains": False})
+    instances = ServiceInstance.objects.filter(drains, last_heartbeat_at__gt=since)
+    types: defaultdict[tuple[str, str | None], set[str]] = defaultdict(set)
+    perspectives: defaultdict[tuple[str, str | None], set[str]] = defaultdict(set)
+    for instance in instances.annotate(build=KT("metadata__generation")).order_by("service_name", "build"):
+        types[instance.service_name, instance.build].update(instance.types)
+        perspectives[instance.service_name, instance.build].update(instance.perspectives)
+    return [
+        Build(service=service, name=name, types=sorted(handled), perspectives=sorted(perspectives[service, name]))
+        for (service, name), handled in types.items()
+    ]
 
 
 def delete_stale() -> None:

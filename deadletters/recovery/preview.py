@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.core.sections import load_section
+from deadletters.operations.queries.workers import get_handled_lanes, get_workers
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
 from deadletters.recovery.queries.preview import AgeSummary, TypeCount, Unsendable
@@ -154,11 +155,11 @@ def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -
         "unreachable": _load(risks.find_unreachable, type_counts),
         "unclaimed": _load(risks.find_unclaimed, type_counts),
     }
-    workers = _load(risks.get_live_workers)
+    workers = _load(get_workers)
     if workers is None:
         results["unhandled"] = None
-    elif workers:
-        results["unhandled"] = risks.find_unhandled(type_counts, workers)
+    elif any(worker.is_alive for worker in workers):
+        results["unhandled"] = risks.find_unhandled(type_counts, get_handled_lanes(workers))
     else:
         yield _build_risk("no_worker", Affected(count=sum(row.count for row in type_counts)))
     for key, affected in results.items():

@@ -1,6 +1,6 @@
 """The delivery log, deduplication ids and worker heartbeats."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Self
 
 from django.db import models
@@ -96,3 +96,17 @@ class ServiceInstance(models.Model):
             # For finding live workers.
             models.Index(name="wh_instances_heartbeat", fields=["last_heartbeat_at"]),
         ]
+
+    @property
+    def types(self) -> list[str]:
+        return list((self.metadata or {}).get("types", ()))
+
+    @property
+    def perspectives(self) -> list[str]:
+        return list((self.metadata or {}).get("perspectives", ()))
+
+    @property
+    def running_since(self) -> datetime | None:
+        """When the message in the last heartbeat was started, or None if there was none."""
+        message = (self.metadata or {}).get("message")
+        return datetime.fromisoformat(message["started_at"]) if message else None

@@ -6,8 +6,6 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from django.db import connection
-
 from queues.db import execute
 
 
@@ -62,36 +60,3 @@ class Build:
     name: str | None
     types: Sequence[str]
     perspectives: Sequence[str]
-
-
-_BUILDS = """
-WITH live AS MATERIALIZED (
-    SELECT service_name AS service, metadata, metadata ->> 'generation' AS name
-      FROM wh_service_instances
-     WHERE last_heartbeat_at > clock_timestamp() - %s * interval '1 second'
-       AND metadata -> 'drains' IS DISTINCT FROM 'false'
-), handled AS (
-    SELECT l.service, l.name, t.type, NULL AS perspective FROM live l
-     CROSS JOIN LATERAL jsonb_array_elements_text(l.metadata -> 'types') AS t(type)
-     UNION ALL
-    SELECT l.service, l.name, NULL, p.perspective FROM live l
-     CROSS JOIN LATERAL jsonb_object_keys(l.metadata -> 'perspectives') AS p(perspective)
-     UNION ALL
-    SELECT l.service, l.name, NULL, NULL FROM live l
-)
-SELECT service, name, coalesce(array_agg(DISTINCT type) FILTER (WHERE type IS NOT NULL), '{}') AS types,
-       coalesce(array_agg(DISTINCT perspective) FILTER (WHERE perspective IS NOT NULL), '{}') AS perspectives
-  FROM handled
- GROUP BY service, name
- ORDER BY service, name
-"""
-
-
-def get_builds(max_age_seconds: float) -> Sequence[Build]:
-    """Return the builds of processes that sent a heartbeat within `max_age_seconds`."""
-    with connection.cursor() as cursor:
-        cursor.execute(_BUILDS, [max_age_seconds])
-        return [
-            Build(service=service, name=name, types=types, perspectives=perspectives)
-            for service, name, types, perspectives in cursor.fetchall()
-        ]

@@ -11,14 +11,13 @@ from django.db.models.functions import Concat, Left
 
 from deadletters.core.digests import get_digest
 from deadletters.filters import CursorPage, MessageFilter, NumberedCursor
-from deadletters.operations.queries import pauses, workers
-from deadletters.operations.queries.workers import Worker
+from deadletters.operations.queries import pauses
 from queues import stats
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
-from queues.core.outcomes import RetryLimits, attempts_used
+from queues.core.outcomes import attempts_used
 from queues.core.registry import Handler, registry
-from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL, Queue
+from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL
 from queues.masking.text import mask_and_truncate
 from queues.models import (
     CircuitState,
@@ -27,6 +26,7 @@ from queues.models import (
     InboxMessage,
     OutboxMessage,
     PerspectiveEvent,
+    ServiceInstance,
     Source,
     SourcePause,
     Stream,
@@ -92,18 +92,15 @@ class QueuedMessage:
     """
 
     id: UUID
-    source: str
     name: str
     destination: str
     state: str
-    queue: str
     stream_id: UUID | None
     is_behind: bool
     held_by: UUID | None
     pause: SourcePause | None
     is_unreachable: bool
     due_at: datetime
-    position: int
     cycle: int
     sent_at: datetime
     started_at: datetime | None
@@ -113,7 +110,7 @@ class QueuedMessage:
     max_delays: int | None
     error_line: str | None
     delay_reason: str
-    worker: Worker | None
+    worker: ServiceInstance | None
     worker_id: UUID | None
     dead_letter_id: UUID | None
 
@@ -151,7 +148,7 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
     truncated = is_capped = False
     if lookups and filters.message_id is None and filters.stream_id is None:
         # Scan once, and take both the total and the page from the matching keys.
-        candidates = _filter_by_index(_get_queued(source), filters, now).order_by(*ORDER)
+        candidates = _filter_by_index(get_queued(source), filters, now).order_by(*ORDER)
         messages = with_state(source, now).order_by(*ORDER)
         keys = list(messages.filter(**lookups, pk__in=candidates.values("pk")[:SCAN_LIMIT]).values_list(*ORDER, "pk"))
         after = filters.after
@@ -183,7 +180,7 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
 
 def with_state(source: str, now: datetime) -> QuerySet[Any]:
     """Return a source's queued messages, annotated with their `state` and their stream's lease and blocking letter."""
-    queued = _get_queued(source)
+    queued = get_queued(source)
     earlier = queued.filter(stream_id=OuterRef("stream_id"), position__lt=OuterRef("position"))
     queue: Value | Concat = Value(source)
     if source == PERSPECTIVES:
@@ -224,7 +221,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
     worker_ids = {
         row.pk: row.stream_instance if row.stream_id else row.instance_id for row in rows if row.state == "in_flight"
     }
-    workers_by_id = workers.get_workers_by_id(worker_ids.values())
+    workers_by_id = ServiceInstance.objects.in_bulk(set(worker_ids.values()))
     last_outcomes = _get_last_outcomes([row for row in rows if row.state == "delayed"])
     unreachable: set[str] = set()
     if source == Source.OUTBOX:
@@ -235,7 +232,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
     for row in rows:
         name = row.perspective_name if source == PERSPECTIVES else row.message_type
         lane = getattr(row, lane_field)
-        limits = _get_retry_limits(source, name, row)
+        limits = conf().get_retry_limits(source, get_handler(source, name), row.max_attempts, row.max_delays)
         in_flight = row.state == "in_flight"
         attempt = attempts_used(row.attempts, row.delays, row.releases + row.suspect)
         if not (in_flight and row.started_at):  # Only a recorded start is already included in `attempts`.
@@ -243,18 +240,15 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
         messages.append(
             QueuedMessage(
                 id=row.pk,
-                source=source,
                 name=name,
                 destination=getattr(row, "destination", None) or "",
                 state=row.state,
-                queue=Queue(source=source, perspective=name if source == PERSPECTIVES else None).name,
                 stream_id=row.stream_id,
                 is_behind=row.is_behind,
                 held_by=row.held_by,
                 pause=source_pause or lane_pauses.get(lane),
                 is_unreachable=lane in unreachable,
                 due_at=row.scheduled_for,
-                position=row.position,
                 cycle=row.cycle,
                 sent_at=row.received_at if source == Source.INBOX else row.created_at,
                 started_at=row.started_at if in_flight else None,
@@ -283,11 +277,6 @@ def get_handler(source: str, name: str) -> Handler | None:
     return registry.get(name) if source == Source.INBOX else None
 
 
-def _get_retry_limits(source: str, name: str, row: Any) -> RetryLimits:
-    """Return the limits that a drainer running this build would apply to the message."""
-    return conf().get_retry_limits(source, get_handler(source, name), row.max_attempts, row.max_delays)
-
-
 def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
     """Return each message's latest logged outcome, ignoring entries from before it was last recovered."""
     cycles = {row.pk: row.cycle for row in rows}
@@ -300,7 +289,7 @@ def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
     return {message_id: outcome for message_id, cycle, outcome in entries if cycle == cycles[message_id]}
 
 
-def _get_queued(source: str) -> QuerySet[Any]:
+def get_queued(source: str) -> QuerySet[Any]:
     # `cycle > 0` is always true. It lets PostgreSQL use the partial due-time index.
     return MODELS[source]._default_manager.filter(processed_at=None, cycle__gt=0)
 

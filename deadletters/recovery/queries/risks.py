@@ -14,7 +14,7 @@ from uuid import UUID
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.models import RecoveryRun, RecoveryStatus, RemoteSource, SourceWorker
-from deadletters.operations.queries import pauses, workers
+from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import TypeCount, query_items
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import BROKER, INBOX, OUTBOX, PERSPECTIVES
@@ -108,17 +108,8 @@ def find_warnings(run_id: UUID) -> Affected:
     return Affected(count=run.warned_count, names=run.warnings)
 
 
-def get_live_workers() -> Sequence[workers.Worker]:
-    """Return the workers with a recent heartbeat."""
-    return [worker for worker in workers.get_workers() if worker.is_alive]
-
-
-def find_unhandled(type_counts: Sequence[TypeCount], live_workers: Sequence[workers.Worker]) -> Affected:
+def find_unhandled(type_counts: Sequence[TypeCount], handled: Mapping[str, set[str]]) -> Affected:
     """Find letters whose type or perspective no live worker handles."""
-    handled = {
-        INBOX: {name for worker in live_workers for name in worker.types},
-        PERSPECTIVES: {name for worker in live_workers for name in worker.perspectives},
-    }
     lanes = _count_by_lane(type_counts)
     return _summarize({lane: n for lane, n in lanes.items() if lane.name not in handled.get(lane.queue, {lane.name})})
 
