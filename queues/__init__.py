@@ -1,46 +1,30 @@
 """Message queues in PostgreSQL: an inbox, an outbox and an event store with projections.
 
-The public names are imported lazily, because Django imports this package before models can be loaded.
+The names that need models are imported lazily, because Django imports this package before models can be loaded.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from deadletters.common.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
+from queues.core.encoding import PayloadEncoder
+from queues.core.exceptions import InvalidMessage, VersionConflict
+from queues.core.hooks import DeadLetter
+from queues.core.messages import Message, NewMessage
+from queues.core.outcomes import Delay, Terminal
+from queues.core.registry import handles, on_dead_letter, projects
+
 if TYPE_CHECKING:
-    from deadletters.common.failures.failure import Failure, Subject, attribute, attributed, attribution, detail
-    from queues.core.encoding import PayloadEncoder
-    from queues.core.exceptions import InvalidMessage, VersionConflict
-    from queues.core.hooks import DeadLetter
-    from queues.core.messages import Message, NewMessage
-    from queues.core.outcomes import Delay, Terminal
-    from queues.core.registry import handles, on_dead_letter, projects
     from queues.inbox import Receipt, asend, send, send_many
     from queues.outbox import apublish, publish
     from queues.perspectives import Appended, append_event
 
 _MODULE_BY_NAME = {
     "Appended": "queues.perspectives",
-    "DeadLetter": "queues.core.hooks",
-    "Delay": "queues.core.outcomes",
-    "Failure": "deadletters.common.failures.failure",
-    "InvalidMessage": "queues.core.exceptions",
-    "Message": "queues.core.messages",
-    "NewMessage": "queues.core.messages",
-    "PayloadEncoder": "queues.core.encoding",
     "Receipt": "queues.inbox",
-    "Subject": "deadletters.common.failures.failure",
-    "Terminal": "queues.core.outcomes",
-    "VersionConflict": "queues.core.exceptions",
     "append_event": "queues.perspectives",
     "apublish": "queues.outbox",
     "asend": "queues.inbox",
-    "attribute": "deadletters.common.failures.failure",
-    "attributed": "deadletters.common.failures.failure",
-    "attribution": "deadletters.common.failures.failure",
-    "detail": "deadletters.common.failures.failure",
-    "handles": "queues.core.registry",
-    "on_dead_letter": "queues.core.registry",
-    "projects": "queues.core.registry",
     "publish": "queues.outbox",
     "send": "queues.inbox",
     "send_many": "queues.inbox",

@@ -97,17 +97,9 @@ class Bar:
 
 @dataclass(frozen=True, kw_only=True)
 class Tick:
-    """An axis label and its coordinate along that axis."""
+    """The label of an axis or a `Mark`, and its coordinate."""
 
     position: str
-    label: str
-
-
-@dataclass(frozen=True, kw_only=True)
-class MarkLine:
-    """The position and label of a `Mark`."""
-
-    x: str
     label: str
 
 
@@ -126,9 +118,8 @@ class BarChart:
     series: Sequence[str]
     y_ticks: Sequence[Tick]
     x_ticks: Sequence[Tick]
-    marks: Sequence[MarkLine]
+    marks: Sequence[Tick]
     zone: str
-    peak: int
     total: int
     summary: str
 
@@ -166,16 +157,11 @@ def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks
         bars=[_build_bar(step_index, counts, series, scale) for step_index, counts in enumerate(merged)],
         series=[_get_series_label(name) for name in series],
         y_ticks=[
-            Tick(
-                position=_format_number(scale.bottom - _fraction(n, y_ticks[-1]) * (scale.bottom - MARGIN_TOP)),
-                label=_abbreviate(n),
-            )
-            for n in y_ticks
+            Tick(position=_format_number(scale.bottom - scale.bar_height(n)), label=_abbreviate(n)) for n in y_ticks
         ],
         x_ticks=_build_x_ticks(scale),
         marks=_build_mark_lines(marks, scale),
         zone=f"{axis.start:%Z}",
-        peak=max(totals, default=0),
         total=sum(totals),
         summary=_summarize(totals, axis),
     )
@@ -186,19 +172,17 @@ def _sum_by_step(buckets: Iterable[Bucket], axis: Axis) -> Sequence[Counter[str]
     for bucket in buckets:
         step_index = axis.offset(bucket.at) // axis.step
         if 0 <= step_index < axis.steps:
-            by_step[step_index].update({name: max(number, 0) for name, number in bucket.counts.items()})
+            by_step[step_index].update({name: number for name, number in bucket.counts.items() if number > 0})
     return by_step
 
 
-def _limit_series(steps: Sequence[Mapping[str, int]], limit: int) -> tuple[list[str], list[Counter[str]]]:
-    """Keep the `limit` largest series and merge the rest into OTHERS. Counts below 1 are dropped.
+def _limit_series(steps: Sequence[Counter[str]], limit: int) -> tuple[list[str], list[Counter[str]]]:
+    """Keep the `limit` largest series and merge the rest into OTHERS.
 
     Returns:
         The series names in order of first appearance with OTHERS last, and the merged counts of each step.
     """
-    totals: Counter[str] = Counter()
-    for counts in filter(None, steps):
-        totals.update({name: number for name, number in counts.items() if number > 0})
+    totals = sum(steps, Counter())
     largest = dict(totals.most_common(limit))
     names = [name for name in totals if name in largest]
     if len(totals) > limit and OTHERS not in names:
@@ -206,8 +190,7 @@ def _limit_series(steps: Sequence[Mapping[str, int]], limit: int) -> tuple[list[
     merged: list[Counter[str]] = [Counter() for _step in steps]
     for counts, merged_counts in zip(steps, merged, strict=True):
         for name, number in counts.items():
-            if number > 0:
-                merged_counts[name if name in largest else OTHERS] += number
+            merged_counts[name if name in largest else OTHERS] += number
     return names, merged
 
 
@@ -247,12 +230,12 @@ def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], sca
     )
 
 
-def _build_mark_lines(marks: Iterable[Mark], scale: _Scale) -> Sequence[MarkLine]:
+def _build_mark_lines(marks: Iterable[Mark], scale: _Scale) -> Sequence[Tick]:
     end = scale.axis.start + scale.axis.span
     visible = sorted((mark for mark in marks if scale.axis.start <= mark.at < end), key=lambda mark: mark.at)
     return [
-        MarkLine(
-            x=_format_number(scale.x(mark.at)),
+        Tick(
+            position=_format_number(scale.x(mark.at)),
             label=f"{mark.label}, {dates.format_with_utc(mark.at, scale.axis.start.tzinfo)}",
         )
         for mark in visible

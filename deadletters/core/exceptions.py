@@ -28,11 +28,7 @@ class UnreadableBody(DeadLettersError):
 
 
 class AlreadyPaused(DeadLettersError):
-    """An equivalent pause is already active. It is available as `pause`."""
-
-    def __init__(self, pause: object) -> None:
-        super().__init__()
-        self.pause = pause
+    """An equivalent pause is already active."""
 
 
 def field_error(field: str, problem: str, *, code: str = "invalid") -> ValidationError:

@@ -20,7 +20,6 @@ from deadletters.filters.base import SIZES, Chip, ListFilter
 from deadletters.filters.fields import MAX_TEXT, UNASSIGNED, parse_uuid
 from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS, GroupFilter
 from deadletters.filters.letters import (
-    AGAIN,
     CAUSES,
     DISPOSITIONS,
     OTHER_SOURCES,
@@ -40,12 +39,11 @@ from deadletters.filters.messages import (
     StreamFilter,
 )
 from deadletters.filters.pagination import CountCursor, Cursor, CursorPage, ItemCursor, NumberedCursor, StreamCursor
-from deadletters.filters.runs import ITEM_STATES, RUN_KINDS, RUN_STATES, ItemFilter, RunFilter
+from deadletters.filters.runs import ITEM_STATES, RUN_STATES, ItemFilter, RunFilter
 from deadletters.filters.search import MAX_SEARCH, format_search, parse_search
 from deadletters.filters.subjects import SubjectFilter
 
 __all__ = [
-    "AGAIN",
     "CAUSES",
     "DISPOSITIONS",
     "GROUPED_BY",
@@ -56,7 +54,6 @@ __all__ = [
     "MAX_TEXT",
     "MESSAGE_STATES",
     "OTHER_SOURCES",
-    "RUN_KINDS",
     "RUN_STATES",
     "SIZES",
     "SOURCES",

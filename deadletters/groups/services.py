@@ -12,7 +12,7 @@ from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
 from deadletters.core.rights import combine_sources, get_allowed_sources
-from deadletters.groups.queries import counts, lookup
+from deadletters.groups.queries import counts
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.models import Disposition, FailureGroup, GroupState, RecoveryStatus
@@ -145,4 +145,4 @@ def ends_own_decision(user: Any, group: FailureGroup, changes: Mapping[str, obje
 
 def count_open(group: FailureGroup) -> int:
     """Return the exact number of open letters in a group."""
-    return lookup.count_by_status(group).get(RecoveryStatus.PENDING, 0)
+    return counts.count_by_group([group.pk])[group.pk].by_status.get(RecoveryStatus.PENDING, 0)

@@ -64,12 +64,12 @@ class Action:
         """Return the name of the letter's status, such as "given_up", if it does not allow this action."""
         return None if letter.recovery_status in self.statuses else _STATUS_NAMES[letter.recovery_status]
 
-    def check_status(self, letter: DeadLetter, error_field: str = "action") -> None:
+    def check_status(self, letter: DeadLetter) -> None:
         """Raise `ValidationError`, with the code "wrong_status", unless the letter's status allows this action."""
         if status := self.get_blocking_status(letter):
             message = _("“%(action)s” is not possible: the letter is %(status)s.")
             params = {"action": self.label, "status": get_label(status)}
-            raise ValidationError({error_field: ValidationError(message % params, code="wrong_status")})
+            raise ValidationError({"action": ValidationError(message % params, code="wrong_status")})
 
     def get_values(self) -> dict[str, Any]:
         return {name: value() if callable(value) else value for name, value in self.values.items()}

@@ -70,7 +70,7 @@ def pause(
                 **scope, until=until, paused_by=actor.name, reason=_clean_reason(reason)
             )
     except IntegrityError as exc:
-        raise AlreadyPaused(SourcePause.objects.filter(**scope).first()) from exc
+        raise AlreadyPaused from exc
     source_pause.refresh_from_db()
     log.record(actor=actor, action="pause", after=describe(source_pause), reason=source_pause.reason)
     return source_pause
@@ -114,7 +114,7 @@ def resume(*, pause_id: int, user: Any, reason: str = "") -> SourcePause:
 
 
 @transaction.atomic
-def retry_destination(*, name: str, user: Any, reason: str = "") -> bool:
+def retry_destination(*, name: str, user: Any) -> bool:
     """Retry an unreachable destination now. Return False if its circuit is already closed.
 
     Raises:
@@ -127,13 +127,7 @@ def retry_destination(*, name: str, user: Any, reason: str = "") -> bool:
         return False
     Destination.objects.filter(pk=destination.pk).update(retry_at=Now(), changed_at=Now())
     before = {"destination": name, "retry_at": destination.retry_at and destination.retry_at.isoformat()}
-    log.record(
-        actor=actor,
-        action="retry_destination",
-        before=before,
-        after={"destination": name},
-        reason=_clean_reason(reason),
-    )
+    log.record(actor=actor, action="retry_destination", before=before, after={"destination": name})
     wakeups.wake(Source.OUTBOX)
     return True
 

@@ -208,8 +208,8 @@ def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
 
 
 def _end_wait(run: RecoveryRun, *, cleared_at: datetime | None) -> None:
-    store.update_run(run.pk, waiting_since=None, next_probe_at=None, cleared_at=cleared_at)
-    store.restart_window(run.pk)
+    """Shrink the window to the size of the canary. It and the stop rule then count only the items sent from now on."""
+    store.update_run(run.pk, waiting_since=None, next_probe_at=None, cleared_at=cleared_at, restarted_at=Now())
 
 
 def _stop(run: RecoveryRun, reason: StopReason, **params: object) -> None:

@@ -50,11 +50,6 @@ def end_run(run_id: UUID, state: RunState) -> None:
     update_run(run_id, state=state, finished_at=Now(), patch="", warnings=[])
 
 
-def restart_window(run_id: UUID) -> None:
-    """Shrink the window to the size of the canary. It and the stop rule then count only the items sent from now on."""
-    update_run(run_id, restarted_at=Now())
-
-
 def mark_canaries(run_id: UUID, count: int) -> None:
     """Choose the items to send first: the newest of each type and target, but only the first item of a stream."""
     if count:

@@ -11,6 +11,7 @@ from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.operations.pauses import get_affected_sources
 
 register = template.Library()
+register.filter("affected_sources", get_affected_sources)
 
 register.filter("describe_sources", rights.describe_sources)
 
@@ -29,11 +30,6 @@ def covers(allowed: rights.AllowedSources, sources: Iterable[str] | None) -> boo
 def may_match(allowed: rights.AllowedSources, filters: LetterFilter) -> bool:
     """Return False if the filter can select no letter of the allowed sources."""
     return filters.source_table in allowed if filters.source_table else bool(allowed)
-
-
-@register.filter
-def affected_sources(source: str, destination: str | None) -> list[str] | None:
-    return get_affected_sources(source, destination)
 
 
 @register.simple_tag(takes_context=True)

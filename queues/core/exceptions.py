@@ -36,7 +36,6 @@ class HandlerConflict(QueuesError):
 
     def __init__(self, name: str, first: str, second: str, *, verb: str = "handle") -> None:
         super().__init__(f"{first} and {second} both {verb} {name}; only one can")
-        self.name, self.first, self.second = name, first, second
 
 
 class DeadLetterPurged(QueuesError):

@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Literal, NamedTuple
 from uuid import UUID
 
+from deadletters.models import DeadLetter
 from queues.db import fetch_all, fetch_value
 
 
@@ -65,10 +66,11 @@ def count_by_group(group_ids: Sequence[UUID]) -> Mapping[UUID, LetterCounts]:
     return counts
 
 
-def count_by_fingerprint(fingerprint: str, version: int) -> int:
-    """Return the number of letters with a fingerprint, even if it has no group yet."""
+def count_similar_letters(letter: DeadLetter) -> int:
+    """Return the number of other letters with the same fingerprint, even if it has no group yet."""
     sql = "SELECT coalesce(sum(n), 0) FROM deadletters_group_totals WHERE fingerprint = %s AND version = %s"
-    return int(fetch_value(sql, [fingerprint, version]))
+    total = fetch_value(sql, [letter.error_fingerprint or "", letter.error_fingerprint_version or 1])
+    return max(int(total) - 1, 0)
 
 
 def get_hourly_counts(

@@ -7,7 +7,7 @@ from uuid import UUID
 from django.db.models import OuterRef, Subquery, UUIDField, Value
 from django.db.models.functions import Coalesce, Left, Now
 
-from deadletters.groups.queries import counts, sources
+from deadletters.groups.queries import sources
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState, Note
 
 FingerprintKey = tuple[str, int]
@@ -67,17 +67,6 @@ def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
     fields = ("dead_letter_id", "source_table", "message_type", "generation", "cause")
     row = letters.values(*fields, error=Left("error_text", MAX_ERROR_LENGTH)).first()
     return DeadLetter(error_text=row["error"], **{name: row[name] for name in fields}) if row else None
-
-
-def count_by_status(group: FailureGroup) -> Mapping[int, int]:
-    """Return a group's non-zero letter counts by recovery status."""
-    return counts.count_by_group([group.pk])[group.pk].by_status
-
-
-def count_similar_letters(letter: DeadLetter) -> int:
-    """Return the number of other letters with the same fingerprint."""
-    total = counts.count_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version or 1)
-    return max(total - 1, 0)
 
 
 def count_new(since: datetime, cap: int, source: str | None = None) -> int:

@@ -157,7 +157,7 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
 def summarize_sources(*, now: datetime) -> list[SourceSummary]:
     """Return a summary of each source, in the order of `SOURCES`."""
     depths = stats.get_depths()
-    source_pauses = pauses.get_source_pauses(now)
+    source_pauses = pauses.summarize(now).by_source
     due = {source: get_depth(source, now=now, due_only=True) for source in SOURCES}
     return [
         SourceSummary(

@@ -57,11 +57,6 @@ def exclude_paused(source: str, lanes: Set[str], now: datetime) -> Set[str]:
     return set() if source_pause else lanes - set(lane_pauses)
 
 
-def get_source_pauses(now: datetime) -> Mapping[str, SourcePause]:
-    """Return the pauses of whole sources, by source."""
-    return {pause.source: pause for pause in get_active(now).filter(kind=PauseKind.SOURCE)}
-
-
 def summarize(now: datetime) -> PauseSummary:
     """Return the active pauses for the queue overview, in one query."""
     sources_first = Case(When(kind=PauseKind.SOURCE, then=0), default=1)

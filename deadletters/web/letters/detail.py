@@ -22,7 +22,7 @@ from deadletters.core.exceptions import error_message
 from deadletters.core.labels import display_name
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.filters import LetterFilter
-from deadletters.groups.queries import filter_objects, lookup
+from deadletters.groups.queries import counts, filter_objects
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, Action, get_buttons
 from deadletters.letters.queries import detail as queries
@@ -183,7 +183,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "next_retry": get_next_retry(letter, now=now),
         "stream": streams.get_stream_context(letter),
         "stream_name": queries.get_stream_name(letter),
-        "group_others": lookup.count_similar_letters(letter),
+        "group_others": counts.count_similar_letters(letter),
         "similar": related.get_similar(letter, next(iter(records.subjects), None)),
         "timeline": history,
         "is_older_page": before is not None,

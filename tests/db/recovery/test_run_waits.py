@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db.models import F
+from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.connectors.receipts import confirm_recovery
@@ -139,7 +140,7 @@ def test_restart_shrinks_the_window_and_forgets_failures(start, shop):
     shop.fails = lambda payload: True
     drain_inbox()
 
-    store.restart_window(run_id)
+    store.update_run(run_id, restarted_at=Now())
     dispatch_runs(5)
 
     assert item_counts(run_id) == {"recovered": 2, "failed_again": 8, "sent": 2, "waiting": 8}

@@ -72,14 +72,14 @@ def test_data_outside_the_axis_is_ignored() -> None:
     )
 
     assert (chart.total, chart.bars[0].total, chart.series) == (2, 2, ["a"])
-    assert [mark.x for mark in chart.marks] == ["0", "4.1"]
+    assert [mark.position for mark in chart.marks] == ["0", "4.1"]
 
 
 def test_marks_are_positioned_and_sorted() -> None:
     noon = MIDNIGHT + 12 * HOUR
     chart = make_chart(marks=(Mark(at=noon, label="a"), Mark(at=MIDNIGHT, label="b")))
 
-    assert [(mark.x, mark.label) for mark in chart.marks] == [
+    assert [(mark.position, mark.label) for mark in chart.marks] == [
         ("0", "b, 2026-01-31 00:00 UTC"),
         ("50", "a, 2026-01-31 12:00 UTC"),
     ]
