@@ -13,7 +13,7 @@ from itertools import dropwhile, zip_longest
 from typing import Any
 
 from django.core.exceptions import ValidationError
-from django.db import OperationalError, connection, transaction
+from django.db import OperationalError, transaction
 from django.db.models.functions import Now
 from django.utils.translation import gettext as _
 from psycopg.errors import DeadlockDetected
@@ -34,6 +34,7 @@ from deadletters.models import Erasure, LegalHold
 from deadletters.subjects import erased, scan
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.rules import load_rules, record_settings
+from queues.db import execute
 from queues.masking.text import mask_subject
 
 CONFLICTS = ("legal_hold", "more_letters", "rules_pending")
@@ -113,8 +114,7 @@ def erase_subject(
             erasure.refresh_from_db(from_queryset=Erasure.objects.select_for_update())
             if erasure.finished_at:  # That call has finished it.
                 return _build_result(erasure, mentions, unblock_streams=unblock_streams)
-            with connection.cursor() as cursor:
-                cursor.execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")  # No hold is placed meanwhile.
+            execute("LOCK TABLE deadletters_legal_holds IN SHARE MODE")  # No hold is placed meanwhile.
             _refuse_if_held(subject_type, subject_id)
             with statement_timeout(conf().page_timeout_seconds / 2):
                 has_advanced = _advance(erasure, steps, deadline)

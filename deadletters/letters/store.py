@@ -6,7 +6,6 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db import connection
 from django.db.models.fields.json import KT
 from uuid_utils.compat import uuid7
 
@@ -32,6 +31,7 @@ from queues.core.dead_letters import (
 from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX, PERSPECTIVES
+from queues.db import execute, fetch_all, fetch_value
 
 _BODY_SQL = """
 SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
@@ -62,12 +62,11 @@ class Store:
         if not first.source or not first.generation:
             raise ValueError("A failed message must have a source and a generation.")
         moves = [_serialize_failed(message) for message in messages]
-        with connection.cursor() as cursor:
-            cursor.execute(
-                "SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)",
-                [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
-            )
-            letter_ids = dict(cursor.fetchall())
+        rows = fetch_all(
+            "SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)",
+            [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
+        )
+        letter_ids = dict(rows)
         scan.apply_on_arrival(list(letter_ids.values()))
         # A message that returned to its existing letter is a failed recovery, which a run may be waiting for.
         proposed_ids = {move["dead_letter_id"] for move in moves}
@@ -102,24 +101,21 @@ class Store:
             if attempt.outcome is OutcomeKind.DELAYED
         ]
         updated_items = 0
-        with connection.cursor() as cursor:
-            if completed:
-                letter_ids = [attempt.dead_letter_id for attempt in completed]
-                cursor.execute("SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)])
-                updated_items += cursor.fetchone()[0]
-            if redeliveries:
-                cursor.execute("SELECT deadletters_settle_redelivered(%s)", [json.dumps(redeliveries)])
-                updated_items += cursor.fetchone()[0]
-            if delays:
-                cursor.execute("SELECT deadletters_settle_delayed(%s)", [json.dumps(delays)])
-                updated_items += cursor.fetchone()[0]
+        if completed:
+            letter_ids = [attempt.dead_letter_id for attempt in completed]
+            updated_items += fetch_value(
+                "SELECT deadletters_settle_recovered(%s, %s)", [letter_ids, json.dumps(skip_reasons)]
+            )
+        if redeliveries:
+            updated_items += fetch_value("SELECT deadletters_settle_redelivered(%s)", [json.dumps(redeliveries)])
+        if delays:
+            updated_items += fetch_value("SELECT deadletters_settle_delayed(%s)", [json.dumps(delays)])
         if updated_items:
             wakeups.wake_dispatcher()
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Mark the letter of a published message as redelivered; see `deadletters_settle_late_publish`."""
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT deadletters_settle_late_publish(%s, %s, %s, %s)", list(message))
+        execute("SELECT deadletters_settle_late_publish(%s, %s, %s, %s)", list(message))
 
     def load_recoveries(
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
@@ -140,12 +136,10 @@ class Store:
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
         """Return the current body of a letter, or None if it has been purged."""
-        with connection.cursor() as cursor:
-            cursor.execute(_BODY_SQL, [dead_letter_id])
-            row = cursor.fetchone()
-        if row is None:
+        rows = fetch_all(_BODY_SQL, [dead_letter_id])
+        if not rows:
             return None
-        event_data, metadata, raw = row
+        event_data, metadata, raw = rows[0]
         # The rules may not have seen the letter yet. Storing their result here would lock it while a hook runs.
         findings = find_subjects([dead_letter_id], load_rules().rules)
         return StoredBody(
@@ -161,11 +155,10 @@ class Store:
             return
         letters = [_serialize_rejected(message) for message in messages]
         bodies = [message.body for message in messages]
-        with connection.cursor() as cursor:
-            cursor.execute(
-                "SELECT deadletters_store_broker_letters(%s, %s::bytea[], %s, %s)",
-                [json.dumps(letters), bodies, messages[0].instance_id, messages[0].generation],
-            )
+        execute(
+            "SELECT deadletters_store_broker_letters(%s, %s::bytea[], %s, %s)",
+            [json.dumps(letters), bodies, messages[0].instance_id, messages[0].generation],
+        )
         scan.apply_on_arrival([UUID(letter["dead_letter_id"]) for letter in letters])
 
     def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:
@@ -200,12 +193,11 @@ def move_manually(
         "include_stored_error": True,
         "blocks_stream": blocks_stream,
     }
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)",
-            [source, json.dumps([move]), conf().generation],
-        )
-        letter_ids: list[UUID] = [row[0] for row in cursor.fetchall()]
+    rows = fetch_all(
+        "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)",
+        [source, json.dumps([move]), conf().generation],
+    )
+    letter_ids: list[UUID] = [row[0] for row in rows]
     scan.apply_on_arrival(letter_ids)
     return letter_ids[0] if letter_ids else None
 

@@ -4,7 +4,7 @@ from typing import Self
 
 from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.functions import RandomUUID
-from django.db import connection, models
+from django.db import models
 from django.db.models import F, Q
 from django.db.models.functions import Left, Now
 from django.urls import reverse
@@ -12,6 +12,7 @@ from django.utils.translation import gettext, gettext_lazy
 
 from deadletters.client.messages import CELERY_FORMAT
 from deadletters.models.sources import RemoteSource
+from queues.db import fetch_value
 from queues.models import Source
 from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
 
@@ -319,9 +320,7 @@ class DeadLetter(models.Model):
 
     def get_warnings(self) -> list[str]:
         """Query the sentences that an operator must read before recovering the letter. Not masked."""
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT deadletters_get_warnings(%s)", [self.pk])
-            return cursor.fetchone()[0] or []
+        return fetch_value("SELECT deadletters_get_warnings(%s)", [self.pk]) or []
 
 
 class DeadLetterPayload(models.Model):

@@ -4,18 +4,15 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from uuid import UUID
 
-from django.db import connection
 from django.db.models import QuerySet
 
 from deadletters.models import DeadLetter
-from queues.db import fetch_all
+from queues.db import fetch_all, fetch_value
 
 
 def get_subject_key(subject_type: str, subject_id: str) -> UUID:
     """Return the hash under which a subject is indexed and counted."""
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_subject_key(%s, %s)", [subject_type, subject_id])
-        return UUID(str(cursor.fetchone()[0]))
+    return UUID(str(fetch_value("SELECT deadletters_subject_key(%s, %s)", [subject_type, subject_id])))
 
 
 def select_subject_letters(key: UUID) -> QuerySet[DeadLetter]:

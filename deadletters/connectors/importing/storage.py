@@ -8,7 +8,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from django.contrib.postgres.aggregates import ArrayAgg
-from django.db import connection, transaction
+from django.db import transaction
 from django.db.models import F, Q
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
@@ -29,7 +29,7 @@ from deadletters.core import wakeups
 from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RemoteSource
 from deadletters.subjects import erased, holds, scan
 from queues import hooks
-from queues.db import fetch_all
+from queues.db import execute, fetch_all, fetch_value
 from queues.store.arrays import uuid_array
 
 SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."
@@ -122,19 +122,18 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
 def lock_imports(connector: Connector, messages: Sequence[ImportedMessage]) -> None:
     """Keep other transactions from storing the same messages. Call it before locking any letter."""
     erased.lock_erasures(is_shared=True)
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
-        # A broker can have the same task as any worker, but the workers of two sources have nothing in common.
-        if connector.kind.is_worker:
-            cursor.execute("SELECT pg_advisory_xact_lock_shared(hashtext('deadletters_import_tasks'))")
-        elif any(identify_broker_task(message, connector.kind) for message in messages):
-            cursor.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import_tasks'))")
+    execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))", [connector.name])
+    # A broker can have the same task as any worker, but the workers of two sources have nothing in common.
+    if connector.kind.is_worker:
+        execute("SELECT pg_advisory_xact_lock_shared(hashtext('deadletters_import_tasks'))")
+    elif any(identify_broker_task(message, connector.kind) for message in messages):
+        execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import_tasks'))")
 
 
 def try_lock_source(connector: Connector) -> bool:
     """Take the first lock of `lock_imports`, or return False if another transaction has it."""
     sql = "SELECT pg_try_advisory_xact_lock(hashtext('deadletters_import'), hashtext(%s))"
-    return bool(fetch_all(sql, [connector.name])[0][0])
+    return bool(fetch_value(sql, [connector.name]))
 
 
 def record_successes(connector: Connector, identities: Sequence[str]) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import connection, transaction
+from django.db import transaction
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -32,6 +32,7 @@ from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.json_text import dump_json
 from queues.core.payloads import EncodedPayload, encode_bytes
+from queues.db import fetch_value
 from queues.models import Source
 
 MAX_VERSIONS = 100
@@ -267,12 +268,10 @@ def save_version(
             check_task_edit(letter, original, versions.get_text(dead_letter_id, restore))
 
     content = (payload.json, payload.raw, payload.size) if payload else (None, None, None)
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT deadletters_save_payload(%s, %s::jsonb, %s, %s, %s, %s, %s)",
-            [dead_letter_id, *content, restore, actor.name, reason],
-        )
-        (version,) = cursor.fetchone()
+    version = fetch_value(
+        "SELECT deadletters_save_payload(%s, %s::jsonb, %s, %s, %s, %s, %s)",
+        [dead_letter_id, *content, restore, actor.name, reason],
+    )
     scan.apply_on_arrival([dead_letter_id])
 
     after = {"version": version, "bytes": letters.values_list("envelope_bytes", flat=True).get()}
