@@ -184,7 +184,7 @@ def get_live_builds() -> Sequence[Build]:
     """Return the builds of workers seen within INSTANCE_TIMEOUT_SECONDS, ordered by service and name."""
     since = Now() - timedelta(seconds=conf().instance_timeout_seconds)
     drains = Q(metadata__isnull=True) | ~Q(metadata__contains={"drains": False})
-    instances = ServiceInstance.objects.filter(drains, last_heartbeat_at__gt=since)
+    instances: Any = ServiceInstance.objects.filter(drains, last_heartbeat_at__gt=since)
     types: defaultdict[tuple[str, str | None], set[str]] = defaultdict(set)
     perspectives: defaultdict[tuple[str, str | None], set[str]] = defaultdict(set)
     for instance in instances.annotate(build=KT("metadata__generation")).order_by("service_name", "build"):

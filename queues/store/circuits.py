@@ -52,5 +52,5 @@ def update_circuits(statuses: Sequence[DestinationStatus]) -> list[CircuitChange
         conf().backoff_factor,
         timedelta(seconds=conf().backoff_max_seconds),
     ]
-    rows = fetch_all("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", params)
-    return [CircuitChange(*row) for row in rows]
+    changes = fetch_all("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", params)
+    return [CircuitChange(*row) for row in changes]

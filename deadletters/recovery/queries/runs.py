@@ -123,7 +123,9 @@ def build_rows(runs: Sequence[RecoveryRun]) -> list[RunRow]:
     """Load the item counts and the group of each run."""
     totals = count_items_by_run([run.pk for run in runs])
     groups = lookup.get_groups_by_id(run.group_id for run in runs if run.group_id)
-    return [RunRow(run=run, totals=totals[run.pk], group=run.group_id and groups.get(run.group_id)) for run in runs]
+    return [
+        RunRow(run=run, totals=totals[run.pk], group=groups.get(run.group_id) if run.group_id else None) for run in runs
+    ]
 
 
 def list_group_runs(group_id: UUID) -> Sequence[RunRow]:
