@@ -1,7 +1,7 @@
 # Targets install their dependencies into .venv on first use, and start their own PostgreSQL and Valkey.
 #
 #   run       Start the dashboard, a worker and the demo.
-#   test      Run the fast tests, which touch every feature, in about eight minutes. Pass pytest options in ARGS.
+#   test      Run the fast tests, which touch every feature, in about four minutes. Pass pytest options in ARGS.
 #   test-all  Also run the slow tests: most of those that start processes, and the long sweeps.
 #   lint      Check formatting, types, import layers, settings, migrations and the documentation.
 #   bench     Run the benchmarks, or one of them with ONLY=name.

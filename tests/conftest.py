@@ -10,7 +10,9 @@ from django.db import OperationalError, connection, transaction
 from django.test import TransactionTestCase
 from psycopg import errors
 
+from queues import circuits
 from queues.core.registry import Registry, registry
+from tests.support.factories import reset_clock
 
 _USED_TABLES_SQL = """
 SELECT relname FROM pg_class
@@ -30,6 +32,13 @@ def pytest_collection_finish() -> None:
     """Exclude the collected modules from garbage collection, which saves about 12% of CPU time."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def reset_process_state() -> None:
+    """Forget earlier failures of destinations, which would suspend them, and restart the factories' clock."""
+    circuits.reset()
+    reset_clock()
 
 
 @pytest.fixture

@@ -201,6 +201,7 @@ def test_audit_log_is_append_only(change):
         cursor.execute(change)
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_flush_empties_the_audit_log():
     create_letter()

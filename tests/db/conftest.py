@@ -13,9 +13,7 @@ from queues.core import tuning
 from queues.core.registry import Registry
 from queues.perspectives import subscribe
 from tests.support.factories import create_user
-from tests.support.isolation import reset_process_state  # noqa: F401 - an autouse fixture
 from tests.support.sources import DESTINATION, QUEUES, SourceDriver, create_driver
-from tests.support.tiers import slow_after
 
 
 @pytest.fixture
@@ -77,7 +75,10 @@ def configure(settings: Any, monkeypatch: pytest.MonkeyPatch) -> Callable[..., N
     return change
 
 
-@pytest.fixture(params=slow_after(1, QUEUES), ids=lambda queue: queue.source)
+@pytest.fixture(
+    params=[QUEUES[0], *(pytest.param(queue, marks=pytest.mark.slow) for queue in QUEUES[1:])],
+    ids=lambda queue: queue.source,
+)
 def work(
     request: pytest.FixtureRequest, handlers: Registry, configure: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> SourceDriver:

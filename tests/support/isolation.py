@@ -3,18 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
 from django.db import connection
-
-from queues import circuits
-from tests.support.factories import reset_clock
-
-
-@pytest.fixture(autouse=True)
-def reset_process_state() -> None:
-    """Forget earlier failures of destinations, which would suspend them, and restart the factories' clock."""
-    circuits.reset()
-    reset_clock()
 
 
 @contextmanager

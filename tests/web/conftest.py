@@ -8,7 +8,6 @@ from django.test import Client
 
 from queues import wakeups
 from tests.support.factories import create_user
-from tests.support.isolation import reset_process_state  # noqa: F401 - an autouse fixture
 
 
 @pytest.fixture

@@ -175,6 +175,7 @@ def test_one_consumer_of_an_outbox_message_does_not_hide_the_failure_of_another(
     assert get_state() == (OPEN, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("events", ["FS", "SF", "SFS", "FSF"])
 def test_latest_event_decides_in_any_order_of_arrival(worker, operator, events):
     orders = [*permutations(range(len(events))), None]

@@ -59,6 +59,7 @@ def test_arguments_can_be_edited_repeatedly(memory, lead, before, after, fields)
     assert save(letter, lead, after) == 4
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("before", "after", "fields"),
     [

@@ -67,7 +67,6 @@ from tests.support.connectors import build_message, configure_memory_connector, 
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_concurrently, run_in_lock_order
-from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -172,8 +171,9 @@ def spread_subject(lead, settings, subject_id):
     return api, other
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("handlers")
-@pytest.mark.parametrize("subject_id", slow_after(1, [EMAIL, "42"]))
+@pytest.mark.parametrize("subject_id", [EMAIL, "42"])
 def test_erased_subject_is_in_no_table(lead, settings, subject_id):
     api, other = spread_subject(lead, settings, subject_id)
     forms = [EMAIL] if subject_id == EMAIL else ["customer 42", "customer:42", "customer-42", '"customer": "42"']
@@ -200,6 +200,7 @@ def test_erased_subject_is_in_no_table(lead, settings, subject_id):
     assert api.get(f"runs/{repeat.json()['run_id']}/").status_code == 200
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("handlers")
 def test_report_names_exactly_the_tables_that_keep_the_id(lead, settings):
     spread_subject(lead, settings, EMAIL)
@@ -253,7 +254,8 @@ def test_every_table_with_text_is_searched(sql):
     assert {row["relname"] for row in tables} <= {model._meta.db_table for model in steps.list_searched_models()}
 
 
-@pytest.mark.parametrize("subject_id", slow_after(1, ["42", "%_.*(\\", EMAIL]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("subject_id", ["42", "%_.*(\\", EMAIL])
 def test_other_subjects_and_unrelated_text_are_untouched(lead, subject_id):
     create_letter(subjects=[("customer", subject_id)])
     other = create_letter(subjects=[("order", subject_id)], error=f"KeyError: {subject_id}")

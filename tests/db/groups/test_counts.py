@@ -105,6 +105,7 @@ def test_counts_are_exact_before_and_after_roll_up():
     assert not SubjectDelta.objects.exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.django_db
 @pytest.mark.parametrize(
     "change",

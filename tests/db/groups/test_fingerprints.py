@@ -60,6 +60,7 @@ def test_backslash_in_frame_is_accepted():
     assert len(compute_version_1(f"{BOOM}\n   at C:\\app\\index.js:10:5\n   at \\x00 \\")) == 16
 
 
+@pytest.mark.slow
 @hypothesis_settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.text(st.characters(exclude_categories=("Cs",), exclude_characters="\x00"), max_size=300))
 def test_version_1_never_raises(text):

@@ -316,6 +316,7 @@ def get_decisions(errors):
     return {row.decision for row in decide(ids, now=timezone.now()).values()}
 
 
+@pytest.mark.sweep
 @EVERY_MUTE
 @pytest.mark.parametrize("muted", [0, 1], ids=["target", "source"])
 def test_mute_survives_merging_and_unmerging(groups, operator, mute, decision, muted):

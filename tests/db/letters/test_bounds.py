@@ -73,6 +73,7 @@ def test_payload_over_64_mib_is_rejected_by_every_sender():
     assert not InboxMessage.objects.exists()
 
 
+@pytest.mark.slow
 def test_pages_load_only_the_start_of_an_offloaded_payload():
     register_failing_handler()
     send(roundtrip.TYPE, {"text": "x" * 10 * MIB})

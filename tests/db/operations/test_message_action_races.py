@@ -17,7 +17,6 @@ from queues.store import controls
 from queues.testing import drain
 from tests.support.claims import claim_messages
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
-from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -81,7 +80,8 @@ def test_start_racing_with_stop_counts_no_attempt(operator, sql, inbox_row):
     assert (inbox_row(head)["attempts"], inbox_row(head)["started_at"]) == (0, None)
 
 
-@pytest.mark.parametrize("seed", slow_after(1, [1, 2, 3]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("seed", [1, 2, 3])
 def test_each_message_is_handled_once_or_dead_lettered(operator, handlers, effects, seed):
     @handles("t.Race", max_attempts=1 + seed % 2)
     def write(message):

@@ -251,6 +251,7 @@ def effects(sql):
     sql("DROP TABLE test_handler_writes")
 
 
+@pytest.mark.sweep
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("stream", [None, "s"])
 @pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])
@@ -303,6 +304,7 @@ def test_run_now_leaves_in_flight_message_unchanged(operator, handlers, effects,
     assert not OperatorAction.objects.exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("stream", [None, "s"])
 @pytest.mark.parametrize("max_attempts", [1, 5], ids=["last attempt", "first attempt"])

@@ -134,6 +134,7 @@ def test_policy_schedules_the_first_recovery(fail):
     assert timedelta(minutes=30) <= letter.next_recovery_at - letter.dead_lettered_at <= timedelta(minutes=61)
 
 
+@pytest.mark.sweep
 @EVERY_WAY
 @pytest.mark.parametrize("recoveries", [0, 1])
 @pytest.mark.parametrize("restriction", ["hold", *MUTES])
@@ -154,6 +155,7 @@ def test_new_letter_of_a_restricted_group_is_neither_given_up_nor_sent(fail, rec
     assert len(sql("SELECT 1 FROM queues_stream_blocks")) == (2 if fail is fail_in_perspective else 0)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("fail", REPEATABLE)
 @pytest.mark.parametrize(
     ("on_letter", "on_group", "status"),

@@ -48,6 +48,7 @@ def get_drift(client):
     return "".join(messages)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -84,6 +85,7 @@ def test_changed_definition_gives_the_same_objects_as_a_new_install(deploy, clie
     assert get_drift(client) == ""
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("change", "name"),
     [
@@ -164,6 +166,7 @@ def test_failed_replacement_changes_nothing(deploy, sql, old, new, cause):
     assert sql(OBJECTS_SQL) == before
 
 
+@pytest.mark.slow
 def test_function_bodies_are_replaced_beside_a_writer_but_triggers_time_out(sql, monkeypatch):
     monkeypatch.setattr(migrating, "LOCK_TIMEOUT_SECONDS", 0.05)
     with open_connection() as worker:

@@ -35,7 +35,6 @@ from tests.support.roundtrip import (
     register_failing_handler,
     render_all_views,
 )
-from tests.support.tiers import slow_after
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
@@ -51,6 +50,7 @@ UNESCAPED_MARKUP = re.compile(r"<(img src=x|svg onload|b hx|script>document)|hre
 EXPORT_VIEWS = ("export", "jsonl", "csv")
 
 
+@pytest.mark.slow
 def test_control_characters_in_error_are_escaped():
     text = "bad header \x00\x01\x1b[31mred\x1b[0m"
     handler = register_failing_handler(lambda: ValueError(text), max_attempts=2)
@@ -74,6 +74,7 @@ def test_control_characters_in_error_are_escaped():
     assert fix_and_recover(letter, handler)
 
 
+@pytest.mark.slow
 def test_nul_and_surrogates_in_subjects_and_detail_are_escaped():
     def error():
         exc = attribute(KeyError("x\x00"), Subject("or\x00der", "4\x002"), Subject("half", "\ud800"))
@@ -93,6 +94,7 @@ def test_nul_and_surrogates_in_subjects_and_detail_are_escaped():
     assert fix_and_recover(letter, handler)
 
 
+@pytest.mark.slow
 def test_huge_failure_is_truncated():
     handler = register_failing_handler(make_huge_error, max_attempts=2)
     send(roundtrip.TYPE, {"order_id": "42"})
@@ -152,7 +154,8 @@ def test_dead_lettering_a_huge_failure_is_atomic(monkeypatch):
     assert InboxMessage.objects.count() == 1
 
 
-@pytest.mark.parametrize("text", slow_after(1, HOSTILE))
+@pytest.mark.slow
+@pytest.mark.parametrize("text", HOSTILE)
 def test_markup_is_escaped_in_every_view(text):
     def error():
         exc = Terminal(f"upstream said:\n{text}")
@@ -280,6 +283,7 @@ def test_external_letter_with_long_fields_is_displayed(text):
     assert DeadLetter.objects.get().error_text == text
 
 
+@pytest.mark.sweep
 @long_texts
 def test_note_length_limit_is_enforced(text):
     letter = create_letter()

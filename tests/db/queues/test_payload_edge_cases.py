@@ -28,13 +28,13 @@ from tests.support.roundtrip import (
     send_with_command,
     send_with_python,
 )
-from tests.support.tiers import slow_after
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("sender", [send_with_python, send_with_command])
-@pytest.mark.parametrize("text", slow_after(1, ['{"note":"a\\u0000b"}', '{"a\\u0000b":1}', '{"note":"\\ud800 half"}']))
+@pytest.mark.parametrize("text", ['{"note":"a\\u0000b"}', '{"a\\u0000b":1}', '{"note":"\\ud800 half"}'])
 def test_payload_that_jsonb_rejects_is_preserved(sender, text):
     handler = register_failing_handler(lambda: ValueError("never"), max_attempts=3)
     sender(text)
@@ -51,7 +51,8 @@ def test_payload_that_jsonb_rejects_is_preserved(sender, text):
     assert handler.payloads[3:] == [json.loads(text)]
 
 
-@pytest.mark.parametrize("sender", slow_after(1, INBOX_SENDERS))
+@pytest.mark.sweep
+@pytest.mark.parametrize("sender", INBOX_SENDERS)
 def test_escaped_backslash_before_u0000_is_ordinary_text(sender):
     text = r'{"note": "a\\u0000b"}'
     handler = register_failing_handler(lambda: ValueError("never"), max_attempts=3)
@@ -125,11 +126,10 @@ def test_non_finite_numbers_in_payload_are_rejected(number):
     assert not OutboxMessage.objects.exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "raw",
-    slow_after(
-        1, [b'{"score": NaN}', b'{"score": -Infinity}', b"\xff\xfe", b'{"a": 1', b"", b"\xef\xbb\xbf{}", b"'text'"]
-    ),
+    [b'{"score": NaN}', b'{"score": -Infinity}', b"\xff\xfe", b'{"a": 1', b"", b"\xef\xbb\xbf{}", b"'text'"],
 )
 def test_invalid_json_is_dead_lettered_with_its_bytes(raw):
     handler = register_failing_handler()
@@ -143,7 +143,8 @@ def test_invalid_json_is_dead_lettered_with_its_bytes(raw):
     assert "The payload cannot be read" in render_all_views(letter)["page"]
 
 
-@pytest.mark.parametrize("sender", slow_after(1, INBOX_SENDERS))
+@pytest.mark.sweep
+@pytest.mark.parametrize("sender", INBOX_SENDERS)
 def test_large_integers_keep_every_digit(sender):
     handler = register_failing_handler()
     sender(LARGE_IDS_JSON)
@@ -158,7 +159,8 @@ def test_large_integers_keep_every_digit(sender):
     assert handler.payloads == [json.loads(LARGE_IDS_JSON)] * 2
 
 
-@pytest.mark.parametrize("digits", slow_after(1, ["1970670598291982291", "9007199254740993"]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("digits", ["1970670598291982291", "9007199254740993"])
 def test_search_does_not_round_large_ids(digits):
     with_id = {"id": int(digits)}
 
@@ -194,7 +196,8 @@ def test_extreme_numbers_keep_their_bytes(number):
     assert repr(first) == repr(second) if len(number) < 4_000 else first == second
 
 
-@pytest.mark.parametrize("levels", slow_after(1, [101, 1_500, 10_000]))
+@pytest.mark.slow
+@pytest.mark.parametrize("levels", [101, 1_500, 10_000])
 def test_too_deep_payload_does_not_affect_other_messages(levels):
     handler = register_failing_handler()
     deep = "[" * levels + "]" * levels

@@ -111,6 +111,7 @@ def test_interval_is_a_quarter_of_the_wait_within_limits(waited, interval):
     assert probes.get_interval(timedelta(seconds=waited)) == timedelta(seconds=interval)
 
 
+@pytest.mark.slow
 def test_run_tries_one_letter_at_a_time_and_recovers_all_when_the_error_clears(orders, start_waiting):
     dead_letter_messages(60)
     run = start_waiting()
@@ -151,6 +152,7 @@ def test_probe_gets_a_single_attempt(handlers, operator, make_all_due):
     assert (calls, item_counts(run_id)) == ([1, 1, 1, 2], {"waiting": 1})
 
 
+@pytest.mark.sweep
 def test_probes_rotate_past_letters_that_can_never_succeed(orders, start_waiting):
     dead_letter_messages(4)
     run = start_waiting()
@@ -160,6 +162,7 @@ def test_probes_rotate_past_letters_that_can_never_succeed(orders, start_waiting
     assert (run.state, item_counts(run.pk)) == (RunState.FINISHED, {"recovered": 3, "failed_again": 1})
 
 
+@pytest.mark.slow
 def test_only_the_first_letter_of_a_stream_is_probed(orders, operator):
     fail_messages(["a1", "a2", "a3"], "a")
     fail_messages(["b1", "b2"], "b")
@@ -179,6 +182,7 @@ def test_only_the_first_letter_of_a_stream_is_probed(orders, operator):
     assert item_counts(run.pk) == {"recovered": 6}
 
 
+@pytest.mark.sweep
 def test_wait_ends_with_a_reason_and_loses_nothing(orders, start_waiting):
     dead_letter_messages(3)
     run = start_waiting()
@@ -215,6 +219,7 @@ def test_run_waits_again_within_its_deadline_if_the_error_returns(orders, start_
     assert (run.state, item_counts(run.pk)) == (RunState.FINISHED, {"recovered": 200})
 
 
+@pytest.mark.slow
 def test_blocked_stream_keeps_its_order_if_the_error_returns(handlers, operator):
     orders = OrderHandler(after_death="hold")
     fail_messages(["a1"], "a")
@@ -247,6 +252,7 @@ def test_many_letters_that_can_never_succeed_do_not_hold_up_the_others(orders, s
     assert max(orders.payloads.count(payload) for payload in range(20)) <= 3
 
 
+@pytest.mark.slow
 def test_other_errors_stop_the_run_at_its_failure_limit(orders, start_waiting):
     dead_letter_messages(100)
     run = start_waiting()
@@ -256,6 +262,7 @@ def test_other_errors_stop_the_run_at_its_failure_limit(orders, start_waiting):
     assert (run.state, run.stop_reason) == (RunState.STOPPED, StopReason.TOO_MANY_FAILURES)
 
 
+@pytest.mark.slow
 def test_probe_that_fails_with_another_error_stays_in_the_run_unless_that_is_terminal(orders, start_waiting):
     dead_letter_messages(2)
     run = start_waiting()
@@ -270,6 +277,7 @@ def test_probe_that_fails_with_another_error_stays_in_the_run_unless_that_is_ter
     assert (run.state, run.cleared_at, item_counts(run.pk)) == (RunState.FINISHED, None, {"failed_differently": 2})
 
 
+@pytest.mark.slow
 def test_lost_probe_delays_the_next_for_ten_minutes_at_most(orders, start_waiting):
     dead_letter_messages(3)
     run = start_waiting()
@@ -287,6 +295,7 @@ def test_lost_probe_delays_the_next_for_ten_minutes_at_most(orders, start_waitin
     assert item_counts(run.pk) == {"recovered": 2, "timed_out": 1}
 
 
+@pytest.mark.slow
 def test_probes_raise_no_alerts_and_call_no_hooks(orders, start_waiting):
     hooked = []
     on_dead_letter("test.N")(hooked.append)
@@ -312,6 +321,7 @@ def test_probes_raise_no_alerts_and_call_no_hooks(orders, start_waiting):
     assert sorted(notifications) == ["At least 1 failures in 5 min", "New error"]
 
 
+@pytest.mark.slow
 def test_no_probe_is_sent_from_a_group_that_is_held(orders, start_waiting):
     dead_letter_messages(50)
     update_groups()
@@ -413,6 +423,7 @@ def test_source_without_receipts_cannot_wait(settings, operator):
     assert connector.redelivered == []
 
 
+@pytest.mark.sweep
 def test_operator_can_send_the_next_probe_now(orders, start_waiting, operator):
     dead_letter_messages(2)
     run = start_waiting()
@@ -425,6 +436,7 @@ def test_operator_can_send_the_next_probe_now(orders, start_waiting, operator):
     assert item_counts(run.pk) == {"recovered": 2}
 
 
+@pytest.mark.slow
 def test_disabling_the_schedule_stops_the_probes_of_policies_only(orders, start_waiting):
     dead_letter_messages(2)
     run = start_waiting()
@@ -442,6 +454,7 @@ def test_wait_lasts_as_long_as_the_setting_says(orders, settings):
     assert RecoveryRun.objects.get().plan == replace(WAITING_PLAN, wait_seconds=60).as_json()
 
 
+@pytest.mark.sweep
 def test_retry_now_sends_a_letter_that_waits_in_a_run(orders, start_waiting, lead):
     fail_messages(["a1", "a2"], "a")
     start_waiting()
@@ -452,6 +465,7 @@ def test_retry_now_sends_a_letter_that_waits_in_a_run(orders, start_waiting, lea
     assert orders.payloads == ["a1", "a2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["recover", "hold and release"])
 def test_policy_keeps_waiting_for_letters_that_an_operator_has_changed(orders, lead, action):
     create_waiting_policy()
@@ -472,6 +486,7 @@ def test_policy_keeps_waiting_for_letters_that_an_operator_has_changed(orders, l
     assert count_letters(RecoveryStatus.RECOVERED) == 3
 
 
+@pytest.mark.sweep
 def test_letter_that_is_muted_during_its_probe_is_not_sent_again(orders, start_waiting, lead):
     fail_messages([1])
     run = start_waiting()
@@ -527,6 +542,7 @@ def test_run_finishes_if_the_letter_that_blocks_a_stream_has_left_it(handlers, l
     assert (run.state, item_counts(run.pk)) == (RunState.FINISHED, {"recovered": 1, "failed_again": 1, "skipped": 1})
 
 
+@pytest.mark.sweep
 def test_delayed_probe_delays_the_next_for_ten_minutes_at_most(orders, start_waiting):
     dead_letter_messages(3)
     run = start_waiting()
@@ -538,6 +554,7 @@ def test_delayed_probe_delays_the_next_for_ten_minutes_at_most(orders, start_wai
     assert item_counts(run.pk) == {"recovered": 2, "sent": 1}
 
 
+@pytest.mark.slow
 def test_first_deadline_applies_to_a_letter_whose_probes_keep_leaving_their_runs(orders, lead):
     create_waiting_policy(cause=Cause.TERMINAL)
     errors = [type(name, (Terminal,), {}) for name in ("Refused", "Reset")]
@@ -572,6 +589,7 @@ def test_remote_source_is_probed_through_its_own_worker():
     assert sorted([second["id"], *(each["id"] for each in worker.claim())]) == ["task-0", "task-1", "task-2"]
 
 
+@pytest.mark.slow
 def test_perspective_continues_its_streams_when_the_error_clears(project):
     totals = project(max_attempts=1)
     totals["raises"][1] = ConnectionError("down")
@@ -588,6 +606,7 @@ def test_perspective_continues_its_streams_when_the_error_clears(project):
     assert (len(totals["applied"]), item_counts(run.pk)) == (4, {"recovered": 2})
 
 
+@pytest.mark.slow
 def test_runs_of_merged_groups_keep_waiting(orders, lead):
     create_waiting_policy()
     fail_messages([1, 2])

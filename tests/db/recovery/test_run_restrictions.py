@@ -69,6 +69,7 @@ def finish(run_id):
     raise AssertionError("the run does not end")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("changes", "reason"), [(HOLD, "held"), (MUTE, "muted")], ids=["hold", "mute"])
 def test_decision_on_the_group_stops_a_run_that_has_started(group, lead, kind, changes, reason):
@@ -91,6 +92,7 @@ def test_mute_until_a_build_or_a_time_stops_a_manual_run_that_starts_later(group
     assert finish(run_id) == {"skipped": 6}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", ["including held", "schedule"])
 @pytest.mark.parametrize(("action", "changes"), [("hold", {}), ("mute", MUTE)])
 def test_decision_on_selected_letters_spares_the_others(group, lead, kind, action, changes):
@@ -103,6 +105,7 @@ def test_decision_on_selected_letters_spares_the_others(group, lead, kind, actio
     assert finish(run_id) == {"recovered": 3, "skipped": 3}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("kind", "changes", "state"),
     [("manual", MUTE, "recovered"), ("manual", HOLD, "skipped"), ("including held", HOLD, "recovered")],
@@ -124,6 +127,7 @@ def test_decision_for_other_sources_or_one_that_has_ended_stops_nothing(group, l
     assert finish(run_id) == {"recovered": 6}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("changes", [HOLD, MUTE], ids=["hold", "mute"])
 @pytest.mark.parametrize("is_target", [True, False])
 def test_decision_survives_a_merge(group, shop, lead, changes, is_target):

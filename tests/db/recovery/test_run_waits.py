@@ -74,6 +74,7 @@ def get_kind(run_id):
     return wait and wait.kind
 
 
+@pytest.mark.slow
 def test_letters_pass_two_that_are_lost_and_the_run_names_them(start):
     run_id = start(40, Plan(canary=2))
     advance()
@@ -101,6 +102,7 @@ def test_run_continues_after_its_whole_window_is_lost(start, ramp):
     assert item_counts(run_id) == {"recovered": 14 - 2 * ramp, "sent": 2 * ramp}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("canary", "lost"), [(PRESETS["careful"].canary, 1), (5, 2), (5, 5)])
 def test_lost_canaries_are_replaced(start, canary, lost):
     run_id = start(15, Plan(canary=canary, ramp=2))
@@ -134,6 +136,7 @@ def test_handler_that_breaks_after_the_canary_gets_one_window_beyond_the_failure
     assert item_counts(run_id) == {"recovered": 2, "failed_again": 8, "skipped": 20}
 
 
+@pytest.mark.slow
 def test_restart_shrinks_the_window_and_forgets_failures(start, shop):
     run_id = start(20, Plan(canary=2, stop_failures=3))
     advance()

@@ -17,7 +17,6 @@ from deadletters.standalone.demo.orders import SCENARIOS, generate_orders
 from deadletters.standalone.demo.tasks import award_loyalty_points
 from queues import attribution, send
 from queues.testing import drain
-from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -100,7 +99,8 @@ def test_failure_scenario_creates_letter(scenario: str, set_time: Callable[[floa
     assert get_letters(), scenario
 
 
-@pytest.mark.parametrize("scenario", slow_after(1, ["bank pending", "flaky gateway", "flaky model", "exact bytes"]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("scenario", ["bank pending", "flaky gateway", "flaky model", "exact bytes"])
 def test_transient_scenario_creates_no_letter(scenario: str) -> None:
     process_orders([build_order(scenario)])
 

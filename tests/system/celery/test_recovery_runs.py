@@ -2,6 +2,8 @@
 
 from uuid import uuid4
 
+import pytest
+
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.models import DeadLetter, RecoveryStatus, RunState
@@ -17,6 +19,7 @@ from tests.system.celery.cases import get_task_id
 from tests.system.celery.setups import Setup
 
 
+@pytest.mark.slow
 def test_six_letters_are_recovered_by_a_run_with_canaries_in_a_project_with_sentry_and_gevent(deploy):
     deployment = deploy(Setup("gevent", instrumentation="sentry"))
     deployment.wait_until_ready()
@@ -39,6 +42,7 @@ def test_six_letters_are_recovered_by_a_run_with_canaries_in_a_project_with_sent
     assert sorted(finished) == sorted(get_task_id(deployment.name, name, "") for name in names)
 
 
+@pytest.mark.slow
 def test_run_continues_past_the_tasks_of_a_killed_worker_and_shows_that_it_waits_for_them(deploy):
     deployment, user = deploy(Setup("prefork"), CELERY_WORKER_PREFETCH_MULTIPLIER=1), create_user("lea", "Leads")
     deployment.wait_until_ready()

@@ -200,6 +200,7 @@ def recover(service, user):
     assert services.recover(dead_letter_id=DeadLetter.objects.get(source_id=task_id).pk, user=user).is_sent
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("changes", "advice"),
     [
@@ -253,6 +254,7 @@ def test_a_worker_whose_token_is_rejected_takes_over_nothing(start):
     assert service.capture.spool.has_records()
 
 
+@pytest.mark.slow
 def test_a_lasting_rate_limit_is_reported_in_place_of_an_earlier_error(start, proxy, caplog, monkeypatch):
     monkeypatch.setattr("deadletters.client.reporter.MAX_BUSY_SECONDS", 0)
     service = start()
@@ -267,6 +269,7 @@ def test_a_lasting_rate_limit_is_reported_in_place_of_an_earlier_error(start, pr
     assert (len(list_log_lines(caplog)), "busy" in worker.warnings[-1], bool(worker.spool_id)) == (2, True, True)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("answer", [(200, b"<html>"), (200, b"{}"), (302, b""), (404, b""), (502, b""), HANG_UP])
 def test_only_the_dashboards_own_confirmation_removes_a_record(start, proxy, caplog, answer):
     service = start()
@@ -311,6 +314,7 @@ def test_a_connection_that_was_closed_while_idle_is_replaced(start, proxy):
     assert (list_identities(), proxy.paths) == ([task_id], ["heartbeats", "records", "claims"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [(413, b""), (500, b""), (503, b""), HANG_UP])
 def test_a_refused_record_is_kept_and_reported_and_does_not_block_the_others(start, proxy, answer):
     service = start()
@@ -338,6 +342,7 @@ def test_a_record_that_is_refused_with_its_view_is_sent_without(start, proxy):
     assert list_identities() == ["1"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("answer", [(500, b""), (502, b""), HANG_UP])
 def test_one_failed_request_is_not_a_refusal(start, proxy, caplog, answer):
     service, answers = start(), [answer]
@@ -382,6 +387,7 @@ def test_a_record_of_a_kind_that_the_dashboard_does_not_know_is_kept(start):
     assert (list_identities(), service.capture.spool.refused_count) == ([task_id], 1)
 
 
+@pytest.mark.slow
 def test_a_task_of_several_megabytes_is_reported_and_recovered(start, lea):
     service = start()
     service.fail("é" * 2_000_000)
@@ -393,6 +399,7 @@ def test_a_task_of_several_megabytes_is_reported_and_recovered(start, lea):
     assert [message.payload[0] for message in service.consume()] == [["é" * 2_000_000]]
 
 
+@pytest.mark.slow
 def test_an_answer_that_comes_before_the_end_of_the_request_is_read(start, proxy, caplog):
     service, proxy.max_body_bytes = start(), 10_000
     service.fail("x" * 20_000_000)
@@ -432,6 +439,7 @@ def test_losses_during_an_outage_are_reported_by_the_next_worker(start):
     assert SourceWorker.objects.get().dropped == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["records", "claims"])
 def test_lost_responses_neither_lose_nor_repeat_anything(start, proxy, lea, lost):
     service, answers = start(), [HANG_UP, HANG_UP, None] * 10
@@ -467,6 +475,7 @@ def test_fields_of_a_newer_dashboard_are_ignored_and_a_foreign_queue_is_refused(
     assert service.consume() == []
 
 
+@pytest.mark.slow
 def test_a_recovery_waits_while_the_workers_broker_is_unreachable(start, lea, monkeypatch):
     service = start()
     recover(service, lea)

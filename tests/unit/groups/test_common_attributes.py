@@ -87,6 +87,7 @@ def test_planted_cause_ranks_first(size):
     assert {finding.field for finding in findings} <= {"payload.country", "payload.plan"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("size", "baseline_size"), [(8, 200), (30, 30), (200, 12), (200, 200)])
 def test_random_data_yields_no_finding(size, baseline_size):
     for seed in range(20):

@@ -9,7 +9,6 @@ from queues.models import InboxMessage, PerspectiveEvent, SourcePause, StoredEve
 from tests.support.admin_rows import ADMIN_MODELS, FINGERPRINT, SECRET, admin_url, create_admin_rows
 from tests.support.factories import create_user
 from tests.support.html import get_links, get_text, select
-from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -52,6 +51,7 @@ def test_pages_render_masked_and_escaped(clients, rows, role):
             assert "<script>alert(1)" not in content, url
 
 
+@pytest.mark.slow
 def test_links_lead_to_pages_that_an_operator_can_open(clients, rows):
     client = clients["Operators"]
     pages = [reverse("admin:index"), *(admin_url(model, "change", rows[model]) for model in ADMIN_MODELS)]
@@ -61,6 +61,7 @@ def test_links_lead_to_pages_that_an_operator_can_open(clients, rows):
     assert {link for link in links if client.get(link).status_code != 200} == set()
 
 
+@pytest.mark.slow
 def test_staff_without_a_role_is_denied(clients, rows):
     for model in ADMIN_MODELS:
         for url in (admin_url(model, "changelist"), admin_url(model, "change", rows[model]), admin_url(model, "add")):
@@ -68,7 +69,8 @@ def test_staff_without_a_role_is_denied(clients, rows):
     assert b"deadletters" not in clients[None].get(reverse("admin:index")).content
 
 
-@pytest.mark.parametrize("role", slow_after(2, ROLES))
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ROLES)
 def test_write_permissions_by_role(clients, rows, role):
     staff_client = clients[role]
 

@@ -133,6 +133,7 @@ def test_unusual_search_terms_are_accepted(admin_client, term):
         assert admin_client.get(admin_url(model, "changelist"), {"q": term}).status_code == 200, model
 
 
+@pytest.mark.slow
 def test_arbitrary_lookups_are_rejected(admin_client):
     """Lookups would allow table scans, and guessing a masked value one character at a time."""
     for model in ADMIN_MODELS:

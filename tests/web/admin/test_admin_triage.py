@@ -82,6 +82,7 @@ def test_letter_edit_is_saved_and_audited(staff_client, letter, column, override
     assert set(action.before) == {column}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("column", "overrides", "stored"), GROUP_EDITS, ids=[edit[0] for edit in GROUP_EDITS])
 def test_group_edit_is_saved_and_audited(staff_client, group, column, overrides, stored):
     response = save(staff_client, group, get_post_data(staff_client, group, **overrides, reason="requested"))

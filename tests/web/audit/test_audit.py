@@ -48,6 +48,7 @@ def test_entries_are_listed_newest_first_with_details(page):
     assert "ann → vera" in get_text(triage, ".audit-action > p")
 
 
+@pytest.mark.slow
 def test_each_filter_selects_matching_entries(page):
     targets = {name: uuid4() for name in ("letter", "group", "run", "message")}
     actions = {
@@ -145,6 +146,7 @@ def test_secrets_are_masked(page):
     assert "Bonn" in get_text(response, "main details:not([open])")
 
 
+@pytest.mark.slow
 def test_long_values_are_truncated(page):
     values = {"letters": [str(uuid4()) for _ in range(2_000)], "token": "hidden-1"}
     for _ in range(50):
@@ -157,6 +159,7 @@ def test_long_values_are_truncated(page):
     assert len(response.content) < 400_000
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "values", [None, [1], {"source": [], "plan": 1, "letters": "x", "state": {}, "muted_until": 1}]
 )

@@ -47,6 +47,7 @@ def test_every_post_endpoint_is_covered(root):
     assert posts == set(REQUEST_BUILDERS) | CONFIRMATIONS
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", REQUEST_BUILDERS)
 def test_action_is_audited_with_its_user(root, name, monkeypatch):
     monkeypatch.setattr("deadletters.erasure.services.REQUEST_SECONDS", 60)
@@ -61,6 +62,7 @@ def test_action_is_audited_with_its_user(root, name, monkeypatch):
     assert name in (*DOWNLOADS, "letter_recover") or table_checksums() != checksums
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", REQUEST_BUILDERS)
 def test_action_rolls_back_if_audit_fails(root, name):
     (url, data), _ = prepare_request(root, name)

@@ -94,6 +94,7 @@ def test_address_does_not_leak_to_another_thread_or_past_an_error():
     assert record() is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("role", ["Viewers", "Operators", "Leads"])
 def test_only_auditors_see_accounts_and_the_clients_of_others(signed_in, role):
     api = APIClient(role)

@@ -15,7 +15,6 @@ from tests.support.action_requests import REQUEST_BUILDERS, prepare_request
 from tests.support.changes import table_checksums
 from tests.support.factories import create_user
 from tests.support.html import HTMX
-from tests.support.tiers import slow_after
 from tests.support.urls import SECRET, get_patterns, get_url
 
 pytestmark = pytest.mark.django_db
@@ -56,8 +55,9 @@ def test_anonymous_requests_redirect_to_login(client, urls, methods):
     assert table_checksums() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("methods", METHODS)
-@pytest.mark.parametrize("role", slow_after(1, ROLES))
+@pytest.mark.parametrize("role", ROLES)
 def test_role_reaches_only_permitted_urls(signed_in, urls, role, methods):
     client = signed_in(create_user(role, ROLES[role], is_superuser=role == "superuser"))
     granted = set(permissions.GROUPS.get(f"Deadletters {ROLES[role]}", ()))
@@ -138,6 +138,7 @@ NEEDED_PERMISSIONS = {
 """What the sample request needs, for URLs where that is not simply the one permission of their access rule."""
 
 
+@pytest.mark.sweep
 @pytest.mark.usefixtures("woken")
 @pytest.mark.parametrize("name", REQUEST_BUILDERS)
 def test_action_needs_exactly_its_permissions(signed_in, admin_client, stranger, name):

@@ -13,7 +13,6 @@ from queues.models import DeliveryLogEntry
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX, select_one
 from tests.support.letter_page import submit
-from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -57,7 +56,8 @@ def create_hostile_letter(text):
     return letter
 
 
-@pytest.mark.parametrize("text", slow_after(2, HOSTILE))
+@pytest.mark.sweep
+@pytest.mark.parametrize("text", HOSTILE)
 def test_letter_pages_escape_untrusted_text(page, text):
     letter = create_hostile_letter(text)
     url = reverse("deadletters:letter_detail", args=[letter.pk])
@@ -84,7 +84,8 @@ def test_letter_pages_escape_untrusted_text(page, text):
         assert "user.password" not in content or "{{ user.password }}" in content
 
 
-@pytest.mark.parametrize("text", slow_after(2, HOSTILE))
+@pytest.mark.sweep
+@pytest.mark.parametrize("text", HOSTILE)
 def test_group_and_subject_pages_escape_untrusted_text(page, text):
     letter = create_hostile_letter(text)
     rollup.roll_up()
@@ -111,7 +112,8 @@ def test_group_and_subject_pages_escape_untrusted_text(page, text):
         )
 
 
-@pytest.mark.parametrize("text", slow_after(1, HOSTILE))
+@pytest.mark.sweep
+@pytest.mark.parametrize("text", HOSTILE)
 def test_exports_are_never_served_as_html(page, text):
     letter = create_hostile_letter(text)
 

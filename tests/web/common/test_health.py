@@ -48,6 +48,7 @@ def get_overdue_metrics(client):
     return {line.split('"')[1] for line in lines if float(line.split()[1])}
 
 
+@pytest.mark.slow
 def test_every_page_reports_a_new_installation_until_its_first_run(signed_in):
     client = signed_in(create_user("rita", is_superuser=True, is_staff=True))
     names = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
@@ -90,6 +91,7 @@ def test_activities_name_existing_work():
     assert set(health.ACTIVITIES) <= {work.name for work in periodic.get_work()}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("workers", "cause"),
     [
@@ -149,6 +151,7 @@ def test_work_that_keeps_failing_is_reported_with_its_masked_error(page, monkeyp
     assert ("<b>Refused</b>" in text, secret in text) == (True, False)
 
 
+@pytest.mark.slow
 def test_connector_that_no_worker_knows_is_reported(page, settings):
     run_scheduled()
     periodic.record_tick()

@@ -24,6 +24,7 @@ def add_query(url, query):
     return f"{url}{'&' if '?' in url else '?'}{query}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("headers", [{}, HTMX], ids=["plain", "htmx"])
 def test_unknown_parameter_is_400(admin_client, headers):
     for name in GET_URLS:
@@ -35,6 +36,7 @@ def test_unknown_parameter_is_400(admin_client, headers):
             assert not select(response, "html"), name
 
 
+@pytest.mark.slow
 def test_repeated_parameter_is_400(admin_client):
     params = {
         "overview": "trend=7d",

@@ -73,6 +73,7 @@ def delete_policy_in_admin(_api, page, _tmp_path):
     return lambda: page.post(admin_url(RecoveryPolicy, "delete", policy.pk), {"post": "yes"})
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "prepare",
     [

@@ -154,6 +154,7 @@ WITHOUT_SOURCES = {"saved_view_create", "saved_view_update"}
 NEED_EVERY_SOURCE = {"subject_erase", "source_add"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", [name for name in REQUEST_BUILDERS if name not in WITHOUT_SOURCES])
 def test_page_action_needs_its_permission_for_the_source(signed_in, admin_client, stranger, name):
     (url, data), _count = prepare_request(admin_client, name)
@@ -178,6 +179,7 @@ def test_limited_user_can_share_a_view(signed_in, member):
     assert SavedView.objects.get().is_shared
 
 
+@pytest.mark.slow
 def test_api_operation_needs_its_permission_for_the_source():
     letter = create_in_group(INBOX)
     group, run = get_group(letter), create_run([letter], sources=[INBOX])
@@ -213,6 +215,7 @@ def test_api_operation_needs_its_permission_for_the_source():
     assert get_denied() == ({("subject_erasure", "POST")}, False)
 
 
+@pytest.mark.slow
 def test_admin_changes_no_row_of_another_source(signed_in):
     rows = create_admin_rows()
     client = signed_in(join_others(create_user("bill", is_staff=True)))
@@ -227,6 +230,7 @@ def test_admin_changes_no_row_of_another_source(signed_in):
     assert set(OperatorAction.objects.values_list("action", flat=True)) == {"denied"}
 
 
+@pytest.mark.slow
 def test_admin_adds_only_rows_of_own_sources(signed_in, member, settings):
     settings.DEADLETTERS = {"BASE_URL": "http://localhost", "ALERT_CHANNELS": {"chat": "http://localhost/chat"}}
     client, own, other = signed_in(member), create_letter(), create_letter(source_table=OUTBOX)
@@ -365,6 +369,7 @@ def test_group_that_spans_other_sources_accepts_only_notes(member):
             merging.merge_groups(target_id=target.pk, merged_ids=[source.pk], user=member)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_merged", [False, True])
 @pytest.mark.parametrize(
     ("start", "end"), [(HOLD, RELEASE), ({"muted_until_generation": "build-9"}, {"muted_until_generation": None})]
@@ -416,6 +421,7 @@ def test_merging_and_unmerging_cannot_spread_a_decision_for_every_source(member,
         merging.unmerge_group(group_id=own.pk, user=member)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("changes", "action"), [(HOLD, "hold"), (MUTE, "mute"), (FIXED, "resolve")])
 def test_repeating_a_decision_extends_it_to_the_users_sources(member, admin_user, admin_client, changes, action):
     group = get_group(create_in_group(INBOX))
@@ -545,6 +551,7 @@ def test_recovery_in_the_outbox_belongs_to_the_source_of_its_letter(stranger, vi
         pauses.pause(source=OUTBOX, kind="source", user=outbox_user)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ["letter_detail", "group_detail", "run_detail", "message_detail", "subject_detail"])
 def test_page_says_why_it_offers_no_action(signed_in, stranger, name):
     create_run([create_in_group(INBOX)], sources=[INBOX])
@@ -561,6 +568,7 @@ def test_page_says_why_it_offers_no_action(signed_in, stranger, name):
     assert not select(response, "[data-refusal]")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ["letter_list", "group_list"])
 def test_list_offers_recovery_for_own_rows_without_more_queries_for_more_rows(signed_in, member, name):
     client, counts = signed_in(member), []

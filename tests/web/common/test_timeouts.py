@@ -40,6 +40,7 @@ def test_atomic_requests_roll_back_a_host_view(client, monkeypatch):
     assert not User.objects.exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("table", ["wh_dead_letters", "django_session", "auth_user"])
 def test_timeout_is_503_with_retry_link(admin_client, table):
     url = get_url("letter_detail") + "?in=status%3Dopen"

@@ -51,6 +51,7 @@ def test_pages(admin_client, signed_in, stranger):
             transaction.set_rollback(True)
 
 
+@pytest.mark.slow
 def test_api():
     api = APIClient(None)
     operations = [

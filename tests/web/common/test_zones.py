@@ -29,6 +29,7 @@ def save(page, group, **data):
     return content
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("zone", "effective_zone", "hour", "label"),
     [

@@ -33,6 +33,7 @@ def get_report(page, group, **terms):
     return response
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fields", "attribute"),
     [

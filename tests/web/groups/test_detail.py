@@ -146,6 +146,7 @@ def test_unknown_group_is_not_found(page):
     assert page.post(get_url("group_triage", uuid4()), {"action": "hold"}).status_code == 404
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("action", "data", "expected"),
     [
@@ -200,6 +201,7 @@ def test_action_without_effect_is_not_reported_as_a_success(page):
     assert not OperatorAction.objects.exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("action", "field", "value"),
     [

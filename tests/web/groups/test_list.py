@@ -17,7 +17,6 @@ from tests.support.factories import create_letter, create_run
 from tests.support.grouping import add_letter, create_group, get_row_titles, submit_action
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.overview import count_listed_letters, create_visit
-from tests.support.tiers import slow_after
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -121,7 +120,8 @@ def test_groups_since_the_previous_visit_are_marked(page):
     assert {get_text(title) for title in select(page.get(LIST), "tr:has(.group-unread) .group-title")} == marked
 
 
-@pytest.mark.parametrize("sort", slow_after(1, ["last_seen", "first_seen", "open", "total", "rate"]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("sort", ["last_seen", "first_seen", "open", "total", "rate"])
 def test_pages_cover_every_group_once(page, sort):
     for number in range(27):
         create_letter(error=f"shop.E{'x' * number}Error: gone", dead_lettered_at=timezone.now())
@@ -150,6 +150,7 @@ def test_sort_orders(page):
     assert leaders == {sort: group.title for sort, group in groups.items()}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fields", "query"),
     [
@@ -198,6 +199,7 @@ def test_invalid_filter_is_rejected(page, query, headers):
     assert select(response, "#results [role=alert]")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("by", ["error", "type"])
 def test_query_count_does_not_grow_with_rows(page, by):
     page.get(LIST)

@@ -10,7 +10,6 @@ from deadletters.models import RecoveryStatus
 from tests.support.factories import NOON, create_letter
 from tests.support.html import get_links, get_text, select
 from tests.support.overview import count_listed_letters
-from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.django_db
 
@@ -76,7 +75,8 @@ def test_reached_limit_is_reported(page, monkeypatch, limit, parameters, expecte
     assert " 2 " in get_text(page.get("/groups/", parameters), ".group-limit")
 
 
-@pytest.mark.parametrize("source", slow_after(1, ["", "inbox"]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("source", ["", "inbox"])
 def test_pages_cover_every_value_once_in_order(page, source):
     create_types(28)
 

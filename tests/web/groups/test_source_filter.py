@@ -77,6 +77,7 @@ def assert_links_keep_the_source(response, within="main"):
     assert [url for url in urls if parse_qs(urlsplit(url).query).get("source") != ["billing"]] == []
 
 
+@pytest.mark.slow
 def test_overview_counts_only_the_source(client, shared):
     SourceWorker.objects.bulk_create(SourceWorker(source=name, worker_id=uuid4()) for name in ("shipping", "shipping"))
     for source in ("billing", "shipping"):
@@ -170,6 +171,7 @@ def test_group_page_shows_only_the_source_and_keeps_it_after_an_action(client, s
     assert FailureGroup.objects.get(pk=shared.pk).state == GroupState.RESOLVED
 
 
+@pytest.mark.slow
 def test_known_source_without_letters_is_empty_and_an_unknown_one_is_an_error(client, shared):
     for url in ("/", GROUPS, shared.get_absolute_url(), reverse("deadletters:letter_list")):
         assert [client.get(url, {"source": name}).status_code for name in ("idle", "outbox", "")] == [200] * 3, url

@@ -99,6 +99,7 @@ def test_failed_recover_is_rolled_back(operator, monkeypatch):
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("before", "decision", "after", "disposition"),
     [

@@ -73,6 +73,7 @@ def test_request_and_each_letter_are_audited(page):
     assert all(str(letter.pk) in page.get(audit_url).text for letter in letters)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "data",
     [
@@ -181,6 +182,7 @@ def test_action_that_would_change_nothing_is_disabled(page):
     assert select_one(confirmation, "#bulk-confirm button").has_attr("disabled")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("action", "before", "after"),
     [("hold", OPEN, HELD), ("release", HELD, OPEN), ("give_up", OPEN, GIVEN_UP), ("reopen", GIVEN_UP, OPEN)],

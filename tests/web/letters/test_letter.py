@@ -174,6 +174,7 @@ def test_envelope_without_event_data_is_shown_whole(page):
     assert json.loads(get_payload_text(open_letter(page, letter))) == {"MessageId": "abc"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fields", "state"),
     [

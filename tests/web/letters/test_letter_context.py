@@ -215,6 +215,7 @@ def test_invalid_parameter_is_400(page, params):
     assert page.get(create_letter().get_absolute_url(), params).status_code == 400
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "name", ["letter_recover", "letter_set_status", "letter_assign", "letter_mute", "letter_add_note"]
 )

@@ -75,6 +75,7 @@ def test_type_longer_than_its_index_is_compared_in_full(page):
     assert list_ids(page, type="t" * 300) == [letter.pk]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "query",
     [

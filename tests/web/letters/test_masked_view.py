@@ -53,6 +53,7 @@ def read_everywhere(client, letter):
     return responses[0], json.loads(bodies[1])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("build", "is_partly_hidden"),
     [
@@ -127,6 +128,7 @@ def test_names_are_masked_in_exports_and_in_the_admin(lead, admin_client):
     assert SECRET not in admin_client.get(reverse("admin:deadletters_deadletter_change", args=[letter.pk])).text
 
 
+@pytest.mark.slow
 @pytest.mark.exhaustive
 def test_payload_that_postgresql_cannot_print_is_hidden():
     create_letter()

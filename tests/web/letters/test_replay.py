@@ -208,6 +208,7 @@ def exit_after_write(message):
     raise SystemExit(0)
 
 
+@pytest.mark.sweep
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     ("function", "options", "output"),
@@ -298,6 +299,7 @@ def rejecting_task(self, *args, currency):
     raise Reject("no")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("function", "options"),
     [

@@ -59,6 +59,7 @@ def test_value_is_shown_and_audited_without_its_content(lead, letter, field, val
     assert bool(select(response, "html")) == (not headers)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("field", "secrets"),
     [("error", ["latest1"]), ("detail:/detail/password", ["latest2"]), ("occurrence:1", ["old1", "old2", "old3"])],

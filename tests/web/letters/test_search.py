@@ -225,6 +225,7 @@ def test_deleting_a_letter_deletes_its_indexed_text():
     assert not LetterSearchEntry.objects.exists()
 
 
+@pytest.mark.slow
 def test_stale_text_is_never_used_and_is_rebuilt_by_itself(page, settings):
     # Each stored copy ends within the value, so masking the copy again would not recognise it.
     letters = [

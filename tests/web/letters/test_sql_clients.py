@@ -45,6 +45,7 @@ def letter(request):
     return DeadLetter.objects.get(pk=letter_id)
 
 
+@pytest.mark.sweep
 def test_letter_is_found_by_filters_and_search(letter, page):
     group = FailureGroup.objects.get()
 

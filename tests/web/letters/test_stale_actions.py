@@ -57,6 +57,7 @@ def submit_stale(signed_in, lead, letter):
     return run
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("action", ACTIONS)
 def test_new_failure_is_a_conflict(submit_stale, letter, lead, handlers, action):
     @handles("test.Order")
@@ -72,6 +73,7 @@ def test_new_failure_is_a_conflict(submit_stale, letter, lead, handlers, action)
     assert "ValueError: first problem → KeyError: 'second problem'" in changes
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("action", STATE_ACTIONS)
 def test_edited_payload_is_a_conflict(submit_stale, lead, action):
     edit(DeadLetter.objects.get(), '{"order_id": "44"}', lead)
@@ -79,6 +81,7 @@ def test_edited_payload_is_a_conflict(submit_stale, lead, action):
     assert submit_stale(action) == ["2 → 3", "lea"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("action", STATE_ACTIONS)
 def test_hold_by_another_user_is_a_conflict(submit_stale, letter, operator, action):
     changes = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
@@ -87,6 +90,7 @@ def test_hold_by_another_user_is_a_conflict(submit_stale, letter, operator, acti
     assert submit_stale(action) == ["Open → Held", "None → Hold", "olga"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("action", STATE_ACTIONS)
 def test_hold_by_a_policy_is_a_conflict(submit_stale, action):
     DeadLetter.objects.update(recovery_status=RecoveryStatus.HELD)
@@ -94,6 +98,7 @@ def test_hold_by_a_policy_is_a_conflict(submit_stale, action):
     assert submit_stale(action) == ["Open → Held", "lea"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("action", STATE_ACTIONS)
 def test_started_recovery_is_a_conflict(submit_stale, letter, operator, action):
     services.recover(dead_letter_id=letter.pk, user=operator)

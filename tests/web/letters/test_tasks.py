@@ -65,6 +65,7 @@ def run(*args):
     return output.getvalue()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", FORMATS)
 def test_call_is_shown_and_searched_with_its_secret_masked(memory, lead, name):
     letter = add(memory, **FORMATS[name])

@@ -24,6 +24,7 @@ def import_letter(name):
     return DeadLetter.objects.get(pk=stored.dead_letter_id)
 
 
+@pytest.mark.slow
 def test_list_and_filter_agree_on_the_reason_of_each_source(page):
     letters = {name: import_letter(name) for name in SOURCE_REASONS}
 
@@ -46,6 +47,7 @@ def add_letters(count):
     roll_up()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("added", [0, 3])
 @pytest.mark.parametrize("place", ["group", "list", "subject"])
 def test_confirmations_point_out_letters_that_arrived_after_the_page_was_loaded(page, place, added):

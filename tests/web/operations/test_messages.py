@@ -124,6 +124,7 @@ def test_partial_scan_is_reported(page, monkeypatch):
     assert not select(response, "[data-row]")
 
 
+@pytest.mark.slow
 def test_query_counts_do_not_grow_with_rows(page):
     def capture():
         urls = ("/queues/inbox/", "/queues/", "/queues/streams/", "/queues/workers/")
@@ -270,6 +271,7 @@ def test_run_now_conflicts_with_a_message_in_flight(page):
     assert not OperatorAction.objects.exists()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ACTIONS)
 @pytest.mark.parametrize("change", [{"scheduled_for": STOPPED_UNTIL}, {"cycle": 2}], ids=["stopped", "recovered"])
 def test_action_conflicts_with_a_change_since_the_page_loaded(page, name, change):

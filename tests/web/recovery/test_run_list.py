@@ -72,6 +72,7 @@ def test_suspended_schedule_is_reported(page):
     assert select(page.get("/runs/"), "#results .notice")
 
 
+@pytest.mark.slow
 def test_title_names_the_group_even_after_a_merge(page):
     create_letter(error="CardDeclined: no funds")
     rollup.roll_up()

@@ -142,6 +142,7 @@ def test_later_matches_can_be_recovered_in_a_new_run(page):
     assert RecoveryRun.objects.get(items__dead_letter_id=later.pk).scope == scope
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("fields", "actions"),
     [

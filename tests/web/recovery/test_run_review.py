@@ -214,6 +214,7 @@ def test_audit_counts_held_letters_as_skipped_unless_included(page, include_held
     assert OperatorAction.objects.get().after.get("to_skip") == to_skip
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("field", "text"),
     [

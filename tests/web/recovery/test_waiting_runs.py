@@ -36,6 +36,7 @@ def get_facts(response):
     return {get_text(row, "dt"): row for row in select(response, ".probe-facts > div")}
 
 
+@pytest.mark.slow
 def test_group_shows_the_wait_that_an_operator_chose_until_the_error_clears(page, orders):
     page.post(get_url("run_create"), {"scope": "matching", "filter": "type=test.N"})
     run = RecoveryRun.objects.get()

@@ -180,6 +180,7 @@ def test_section_is_available_as_a_page_and_as_a_fragment(page, name):
     assert not select(page.get(url, headers=HTMX), "html")
 
 
+@pytest.mark.slow
 def test_slow_section_does_not_affect_the_others(page, settings, monkeypatch):
     def sleep(*_args):
         with connection.cursor() as cursor:

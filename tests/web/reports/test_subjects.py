@@ -20,7 +20,6 @@ from queues.models import Stream
 from tests.support.factories import NOON, create_letter
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.rows import insert_row
-from tests.support.tiers import slow_after
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -53,7 +52,8 @@ def find(page, **params):
     return [(row.type, row.id) for row in page.get("/subjects/", params).context["page"].rows]
 
 
-@pytest.mark.parametrize("name", slow_after(2, NAMES), ids=range(len(NAMES)))
+@pytest.mark.sweep
+@pytest.mark.parametrize("name", NAMES, ids=range(len(NAMES)))
 def test_letter_links_to_its_subject_whatever_the_name(page, name):
     letter = create_letter(subjects=[name])
     create_letter(subjects=[(name[0], name[1] + "2")])

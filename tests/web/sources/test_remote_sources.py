@@ -84,6 +84,7 @@ def test_added_source_shows_its_token_once_and_stores_it_nowhere(client, lea):
     assert OperatorAction.objects.get().action == "source_add"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("name", ["", "Billing", "9", "a b", "a" * 51, "é", "a\0", "inbox", "wh_outbox", "memory"])
 def test_invalid_reserved_and_configured_names_are_refused(client, lea, settings, name):
     configure_memory_connector(settings)
@@ -234,6 +235,7 @@ WORKERS = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("workers", "expected"), WORKERS.values(), ids=WORKERS)
 def test_state_follows_the_workers(client, token, workers, expected):
     create_worker("other")

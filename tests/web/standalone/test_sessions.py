@@ -53,6 +53,7 @@ def test_turning_on_a_second_factor_ends_other_sessions(page, signed_in, operato
     assert [has_access(client) for client in (page, other, copy, bystander)] == [True, False, False, True]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("change", ["mfa_deactivate_totp", "mfa_generate_recovery_codes", "admin", "script"])
 def test_other_changes_end_sessions_and_unfinished_sign_ins(signed_in, admin_client, operator, change):
     enable_totp(operator)
@@ -119,6 +120,7 @@ def test_user_with_a_second_factor_can_be_deleted(admin_client, operator):
     connection.check_constraints()
 
 
+@pytest.mark.slow
 def test_required_factor_closes_every_route_until_it_is_set_up(admin_client, admin_user, settings):
     admin_user.set_password(PASSWORD)
     admin_user.save()
@@ -195,6 +197,7 @@ def test_idle_time_applies_to_existing_sessions_and_the_admin(admin_client, sett
         assert not get_user(admin_client).is_authenticated
 
 
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_sign_in_events_are_audited_with_the_address(client):
     create_user("olga", "Operators")

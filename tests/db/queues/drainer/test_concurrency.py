@@ -18,7 +18,6 @@ from tests.support.claims import claim_messages
 from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
 from tests.support.threads import TIMEOUT, drain_threaded
-from tests.support.tiers import slow_after
 from tests.support.workers import eventually
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
@@ -52,7 +51,8 @@ def test_async_handlers_run_concurrently_on_one_event_loop(atomic, concurrency):
     assert drain_threaded().counts == {"success": 2 * concurrency}
 
 
-@pytest.mark.parametrize("atomic", slow_after(1, [True, False]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("atomic", [True, False])
 def test_max_connections_bounds_concurrent_handlers(configure, sql, atomic):
     configure(MAX_CONNECTIONS=4)
     backends = set()
@@ -67,7 +67,8 @@ def test_max_connections_bounds_concurrent_handlers(configure, sql, atomic):
     assert len(backends) <= 3
 
 
-@pytest.mark.parametrize("options", slow_after(1, [{}, {"atomic": False}, {"batch_commit": True}]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("options", [{}, {"atomic": False}, {"batch_commit": True}])
 def test_streams_of_mixed_types_keep_their_order_and_attempt_limits(configure, options):
     configure(BACKOFF_BASE_SECONDS=0.0001)
     calls = defaultdict(list)
@@ -87,8 +88,9 @@ def test_streams_of_mixed_types_keep_their_order_and_attempt_limits(configure, o
     assert not Stream.objects.exists()
 
 
-@pytest.mark.parametrize("seconds", slow_after(1, [None, 0.5]))
-@pytest.mark.parametrize("use_streams", slow_after(1, [True, False]))
+@pytest.mark.slow
+@pytest.mark.parametrize("seconds", [None, 0.5])
+@pytest.mark.parametrize("use_streams", [True, False])
 def test_slow_type_does_not_starve_other_types_or_the_outbox(configure, use_streams, seconds):
     configure(ROUTES={"here": "inbox"}, MAX_CONNECTIONS=4)
     delivered = threading.Event()
@@ -207,7 +209,8 @@ def test_stop_request_finishes_the_running_message_and_releases_the_rest():
     assert list(InboxMessage.objects.values_list("attempts", "lease_token")) == [(0, None)] * 6
 
 
-@pytest.mark.parametrize("atomic", slow_after(1, [True, False]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("atomic", [True, False])
 def test_suspects_of_a_crash_run_alone(expire_leases, atomic):
     running, overlaps = {}, []
 

@@ -17,7 +17,6 @@ from queues.store.claims import Lease
 from tests.support.locking import run_concurrently
 from tests.support.rows import send_numbers
 from tests.support.threads import TIMEOUT, drain_threaded
-from tests.support.tiers import slow_after
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("handlers")]
 
@@ -51,7 +50,8 @@ def retry_at_once(configure, tmp_path):
     configure(BACKOFF_BASE_SECONDS=0.0001, JOURNAL_DIR=tmp_path)
 
 
-@pytest.mark.parametrize("options", slow_after(1, MODES[:2]))
+@pytest.mark.sweep
+@pytest.mark.parametrize("options", MODES[:2])
 def test_outage_uses_no_attempt_and_leaves_the_messages_concurrent(options):
     before, after = threading.Barrier(3, cut_all_connections, TIMEOUT), threading.Barrier(3, timeout=TIMEOUT)
 
@@ -101,7 +101,8 @@ def test_suspect_that_cannot_start_uses_no_attempt(monkeypatch):
     assert (len(calls), DeadLetter.objects.count()) == (1, 0)
 
 
-@pytest.mark.parametrize("options", slow_after(1, MODES))
+@pytest.mark.sweep
+@pytest.mark.parametrize("options", MODES)
 def test_message_that_ends_its_own_connection_uses_its_attempts(options):
     calls = []
 

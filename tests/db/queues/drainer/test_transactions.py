@@ -38,6 +38,7 @@ def get_log():
     return list(DeliveryLogEntry.objects.order_by("id").values_list("attempt", "outcome"))
 
 
+@pytest.mark.sweep
 @all_modes
 @pytest.mark.parametrize(
     "statement",
@@ -78,6 +79,7 @@ def test_context_variables_do_not_reach_the_next_message():
     assert seen == [None] * 4
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "misuse",
     [
@@ -115,6 +117,7 @@ def delay():
     raise Delay(timedelta(minutes=1), "Not yet")
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("batch_commit", [False, True])
 @pytest.mark.parametrize("fail", [lambda: 1 / 0, lambda: execute("SELECT 1 / 0"), delay], ids=["error", "SQL", "delay"])
 def test_handler_that_commits_and_then_fails_is_not_retried(effects, fail, batch_commit):
