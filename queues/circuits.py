@@ -68,8 +68,8 @@ def write() -> None:
         statuses = list(_unsaved.values())
         _unsaved.clear()
     if statuses:
-        for change in update_circuits(statuses):
-            log.warning("circuit", destination=change.destination, state=change.state, retry_at=change.retry_at)
+        for destination, state, retry_at in update_circuits(statuses):
+            log.warning("circuit", destination=destination, state=state, retry_at=retry_at)
 
 
 def reset() -> None:

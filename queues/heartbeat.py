@@ -21,12 +21,10 @@ The row of a Celery worker has these in place of `draining`:
 """
 
 import os
-import socket
 import threading
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache
 from typing import Any
@@ -55,21 +53,13 @@ STOP_SECONDS = 5
 """How long a stopping Celery worker waits for the database to record that."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class Instance:
-    """The identity of a worker process."""
-
-    id: UUID
-    process_id: int
-
-
 @cache
-def get_instance() -> Instance:
-    """Return the identity of this process. A forked child gets a new one."""
-    return Instance(id=uuid7(), process_id=os.getpid())
+def get_instance_id() -> UUID:
+    """Return the ID of this process. A forked child gets a new one."""
+    return uuid7()
 
 
-os.register_at_fork(after_in_child=get_instance.cache_clear)
+os.register_at_fork(after_in_child=get_instance_id.cache_clear)
 
 
 class CeleryWorker(threading.Thread):
@@ -116,7 +106,7 @@ class CeleryWorker(threading.Thread):
             "is_busy": len(state.reserved_requests) >= limit,
             "has_broker": self.controller.consumer.connection is not None,
         }
-        _save(self.id, metadata)
+        workers.save_heartbeat(self.id, metadata)
 
 
 @worker_init.connect  # type: ignore[untyped-decorator]
@@ -143,13 +133,13 @@ def beat(*, draining: str | None = None, running: RunningMessage | None = None) 
     metadata = {**_describe_handlers(), "draining": draining}
     if CeleryWorker.current:
         metadata["worker"] = str(CeleryWorker.current.id)
-    _save(get_instance().id, metadata, running)
+    workers.save_heartbeat(get_instance_id(), metadata, running)
 
 
 def report_exit() -> None:
     """Report that this process is about to exit, so that it is not counted beside its replacement."""
     with suppress(Error):
-        workers.mark_stopped(get_instance().id)
+        workers.mark_stopped(get_instance_id())
 
 
 def _describe_handlers() -> dict[str, Any]:
@@ -157,17 +147,6 @@ def _describe_handlers() -> dict[str, Any]:
         "types": registry.types(),
         "perspectives": {projection.perspective: projection.event_types for projection in registry.projections()},
     }
-
-
-def _save(instance_id: UUID, metadata: dict[str, Any], running: RunningMessage | None = None) -> None:
-    workers.save_heartbeat(
-        instance_id=instance_id,
-        service=conf().service,
-        host=socket.gethostname()[:200],
-        process_id=os.getpid(),
-        metadata={**metadata, "generation": conf().generation, "is_stopped": False},
-        running=running,
-    )
 
 
 def get_handled_types(perspective: str | None = None) -> set[str]:

@@ -17,7 +17,7 @@ from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import Projection, registry
 from queues.core.sources import PERSPECTIVES
 from queues.inbox import build_row
-from queues.models import StoredEvent
+from queues.models import PerspectiveSubscription, StoredEvent
 from queues.store import events
 
 MAX_VERSION = 2**31 - 1
@@ -171,5 +171,11 @@ def subscribe() -> None:
 
     Subscriptions are never deleted here, because they may belong to another service or a newer build.
     """
-    projections = registry.projections()
-    events.subscribe([(projection.perspective, name) for projection in projections for name in projection.event_types])
+    needed = {(each.perspective, name) for each in registry.projections() for name in each.event_types}
+    if not needed:
+        return
+    missing = needed - set(PerspectiveSubscription.objects.values_list("perspective_name", "event_type"))
+    PerspectiveSubscription.objects.bulk_create(
+        [PerspectiveSubscription(perspective_name=name, event_type=event_type) for name, event_type in sorted(missing)],
+        ignore_conflicts=True,
+    )

@@ -141,7 +141,7 @@ def _reject(message: IncomingMessage, queue: str, reason: str) -> RejectedMessag
         event_data=build_placeholder(len(message.body)),
         metadata=json.dumps(metadata),
         failure=Failure(message=f"The message cannot be received: {reason}"),
-        instance_id=heartbeat.get_instance().id,
+        instance_id=heartbeat.get_instance_id(),
         generation=conf().generation,
     )
 

@@ -31,6 +31,7 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.messages import Message, NewMessage
 from queues.core.outcomes import Delay, Terminal
 from queues.core.registry import UNSET, Handler, Limit, Unset, registry
+from queues.heartbeat import get_instance_id
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -127,7 +128,6 @@ class TaskRunner:
         self.parameters = describe_parameters(task.func, skip=1 if task.takes_context else 0)
 
     def __call__(self, message: Message) -> object:
-        from queues.heartbeat import get_instance  # Tasks can be defined before models can be imported.
 
         match message.payload:
             case {"args": list(args), "kwargs": dict(kwargs)}:
@@ -141,7 +141,7 @@ class TaskRunner:
                 task = task.using(backend=self.alias, queue_name=queue_name, priority=0)
         result = _build_result(task, str(message.id), args, kwargs, enqueued_at=message.meta.sent_at)
         # Django counts attempts by their workers. Those of earlier attempts are only in the delivery log.
-        worker_ids = ["unknown"] * (message.meta.attempts - 1) + [str(get_instance().id)]
+        worker_ids = ["unknown"] * (message.meta.attempts - 1) + [str(get_instance_id())]
         _update(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=worker_ids)
         signals.task_started.send_robust(self.sender, task_result=result)
 

@@ -173,10 +173,6 @@ def is_exhausted(used: int, limits: RetryLimits) -> bool:
     return limits.max_attempts is not None and used >= limits.max_attempts
 
 
-def are_delays_exhausted(delays: int, limits: RetryLimits) -> bool:
-    return limits.max_delays is not None and delays >= limits.max_delays
-
-
 @dataclass(frozen=True, kw_only=True)
 class AttemptOutcome:
     """The outcome of an attempt that raised. `cause` is set if the message must be dead-lettered."""
@@ -193,7 +189,7 @@ def decide(
     """Apply the retry limits. `attempts` includes the current attempt; `delays` and `releases` do not."""
     reason = handling.reason
     if handling.action is ErrorAction.DELAY:
-        if are_delays_exhausted(delays, limits):
+        if limits.max_delays is not None and delays >= limits.max_delays:
             return AttemptOutcome(kind=OutcomeKind.FAILURE, cause=Cause.DELAY_CAP, reason=reason)
         return AttemptOutcome(kind=OutcomeKind.DELAYED, cause=None, reason=reason, delay=handling.delay)
     if handling.action is ErrorAction.TERMINAL:

@@ -68,7 +68,7 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
     rows = lease.claim(
         lane.name,
         kind,
-        instance_id=heartbeat.get_instance().id,
+        instance_id=heartbeat.get_instance_id(),
         limit=limit,
         per_stream=per_stream,
         min_overdue=lane.min_overdue,

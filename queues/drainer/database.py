@@ -14,6 +14,7 @@ from deadletters.common.introspect import safe_isinstance
 from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
+from queues.db import fetch_value
 from queues.store.connections import use_unpooled_connection
 
 _BUILD_RESET_SQL = """
@@ -29,9 +30,7 @@ _DETECT_COMMIT = "SET queues.handler_committed = 'on'"
 
 def build_reset_sql() -> str:
     """Return SQL that restores the current connection's role and parameters, such as the time zone set by Django."""
-    with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
-        cursor.execute(_BUILD_RESET_SQL)
-        return str(cursor.fetchone()[0])
+    return str(fetch_value(_BUILD_RESET_SQL))
 
 
 def is_connection_error(error: BaseException) -> bool:
@@ -46,9 +45,8 @@ def is_connection_error(error: BaseException) -> bool:
 
 def get_server_start() -> float:
     """Return when PostgreSQL started, in seconds since the epoch on this host's clock."""
-    with connections[DEFAULT_DB_ALIAS].cursor() as cursor:
-        cursor.execute("SELECT extract(epoch FROM clock_timestamp() - pg_postmaster_start_time())")
-        return time.time() - float(cursor.fetchone()[0])
+    uptime = fetch_value("SELECT extract(epoch FROM clock_timestamp() - pg_postmaster_start_time())")
+    return time.time() - float(uptime)
 
 
 def create_pooled_connection() -> Any:

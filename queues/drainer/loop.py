@@ -93,7 +93,7 @@ def drain(
         try:
             threads.connect()
             _prepare(sources)
-            with open_journal(conf().journal_dir, heartbeat.get_instance().id) as directory:
+            with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
                 return ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog).run()
         except Error:
             threads.disconnect()
@@ -112,7 +112,7 @@ def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False)
     _prepare(sources)
     heartbeat.beat()
     session = Session(build_reset_sql(), pooled=False)
-    with open_journal(conf().journal_dir, heartbeat.get_instance().id) as directory:
+    with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
         state = Drain(sources, directory, should_stop)
         made_progress = True
         while made_progress and not should_stop():

@@ -147,7 +147,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         failure=result.failure,
         last_reported=result.last_error,
         attempts=result.attempts,
-        instance_id=heartbeat.get_instance().id,
+        instance_id=heartbeat.get_instance_id(),
         generation=conf().generation,
         lease_token=delivery.lease.token,
         blocks_stream=delivery.blocks_stream,
@@ -236,7 +236,7 @@ def write_log(results: Sequence[Result]) -> None:
                 "failure_detail": failure.structure() if failure else None,
                 "started_at": datetime.fromtimestamp(started_at, UTC).isoformat() if started_at else None,
                 "duration_ms": result.duration_ms,
-                "worker": str(heartbeat.get_instance().id),
+                "worker": str(heartbeat.get_instance_id()),
                 "generation": conf().generation,
             }
         )

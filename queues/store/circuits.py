@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any
 
 from queues.conf import conf
 from queues.db import fetch_all
@@ -26,16 +26,8 @@ class DestinationStatus:
     error: str = ""
 
 
-class CircuitChange(NamedTuple):
-    """The new state of a circuit. `retry_at` is None if the circuit is closed."""
-
-    destination: str
-    state: str
-    retry_at: datetime | None
-
-
-def update_circuits(statuses: Sequence[DestinationStatus]) -> list[CircuitChange]:
-    """Apply one status per destination, and return the circuits that opened or closed."""
+def update_circuits(statuses: Sequence[DestinationStatus]) -> list[tuple[str, str, datetime | None]]:
+    """Apply one status per destination, and return (name, state, retry time) of each circuit that opened or closed."""
     rows = [
         {
             "name": status.destination,
@@ -52,5 +44,4 @@ def update_circuits(statuses: Sequence[DestinationStatus]) -> list[CircuitChange
         conf().backoff_factor,
         timedelta(seconds=conf().backoff_max_seconds),
     ]
-    changes = fetch_all("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", params)
-    return [CircuitChange(*row) for row in changes]
+    return fetch_all("SELECT * FROM queues_update_circuits(%s, %s, %s, %s, %s)", params)

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from uuid import UUID
 
 from queues.db import execute, fetch_all, fetch_value
-from queues.models import PerspectiveSubscription, StoredEvent
+from queues.models import StoredEvent
 from queues.store.messages import MessageRow
 
 PAGE_SIZE = 100
@@ -82,17 +82,6 @@ def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, posi
                AND w.position > %s AND w.processed_at IS NULL AND w.dead_letter_id IS NULL)
     """
     return bool(fetch_value(sql, [perspective, stream_id, versions.start, versions.stop, position]))
-
-
-def subscribe(subscriptions: Sequence[tuple[str, str]]) -> None:
-    """Create the missing subscriptions, given as (perspective, event type) pairs."""
-    if not subscriptions:
-        return
-    missing = set(subscriptions) - set(PerspectiveSubscription.objects.values_list("perspective_name", "event_type"))
-    PerspectiveSubscription.objects.bulk_create(
-        [PerspectiveSubscription(perspective_name=name, event_type=event_type) for name, event_type in sorted(missing)],
-        ignore_conflicts=True,
-    )
 
 
 def get_appending_transactions() -> set[str]:

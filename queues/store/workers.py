@@ -1,11 +1,14 @@
 """Read and write `wh_service_instances`. All ages are measured on the database clock."""
 
 import json
+import os
+import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from queues.conf import conf
 from queues.db import execute
 
 
@@ -27,21 +30,15 @@ ON CONFLICT (instance_id) DO UPDATE
 """
 
 
-def save_heartbeat(
-    *,
-    instance_id: UUID,
-    service: str,
-    host: str,
-    process_id: int,
-    metadata: Mapping[str, Any],
-    running: RunningMessage | None,
-) -> None:
+def save_heartbeat(instance_id: UUID, metadata: Mapping[str, Any], running: RunningMessage | None = None) -> None:
     """Create or update a process's row. `queues.heartbeat` documents the metadata."""
     message, seconds = None, 0.0
     if running:
         message = json.dumps({"id": str(running.message_id), "type": running.message_type, "attempt": running.attempt})
         seconds = running.seconds
-    execute(_SAVE_HEARTBEAT, [instance_id, service, host, process_id, json.dumps(metadata), message, seconds])
+    metadata = {**metadata, "generation": conf().generation, "is_stopped": False}
+    process = [instance_id, conf().service, socket.gethostname()[:200], os.getpid()]
+    execute(_SAVE_HEARTBEAT, [*process, json.dumps(metadata), message, seconds])
 
 
 def mark_stopped(instance_id: UUID) -> None:

@@ -4,7 +4,8 @@ from typing import Any
 from uuid import UUID, uuid4
 
 from queues.core.sources import Queue
-from queues.store import claims, workers
+from queues.models import ServiceInstance
+from queues.store import claims
 from queues.store.claims import ClaimedMessage, Lease
 
 
@@ -23,7 +24,7 @@ def claim_messages(queue: Queue, *, limit: int = 100, per_stream: int = 50) -> t
 def report_worker(service: str, **metadata: Any) -> UUID:
     """Send the heartbeat of a new worker, and return its instance ID."""
     instance_id = uuid4()
-    workers.save_heartbeat(
-        instance_id=instance_id, service=service, host="host", process_id=1, metadata=metadata, running=None
+    ServiceInstance.objects.create(
+        instance_id=instance_id, service_name=service, host_name="host", process_id=1, metadata=metadata
     )
     return instance_id

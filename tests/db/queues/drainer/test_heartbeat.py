@@ -23,7 +23,7 @@ from tests.support.threads import TIMEOUT, drain_threaded
 def test_idle_drain_reports_its_build_and_types(inbox):
     drain_threaded()
 
-    metadata = ServiceInstance.objects.get(pk=heartbeat.get_instance().id).metadata
+    metadata = ServiceInstance.objects.get(pk=heartbeat.get_instance_id()).metadata
     assert (metadata["generation"], metadata["draining"], metadata["message"]) == (conf().generation, None, None)
     assert TYPE in metadata["types"]
 

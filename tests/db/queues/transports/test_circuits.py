@@ -206,7 +206,7 @@ def test_max_wait_starts_when_circuit_opens(transport, settings, sql):
 @pytest.mark.django_db
 def test_backoff_doubles_until_success(sql):
     assert save_failures(2) == []
-    assert [change.state for change in save_failures(1)] == ["open"]
+    assert [state for _, state, _ in save_failures(1)] == ["open"]
     waits = [get_backoff_seconds(sql)]
     for _ in range(8):
         make_circuits_due(sql)
@@ -214,7 +214,7 @@ def test_backoff_doubles_until_success(sql):
         waits.append(get_backoff_seconds(sql))
     assert waits == [5, 10, 20, 40, 80, 160, 300, 300, 300]
 
-    assert [change.state for change in save_failures(0)] == ["closed"]
+    assert [state for _, state, _ in save_failures(0)] == ["closed"]
     circuit = Destination.objects.get()
     assert (circuit.failures, circuit.retry_at, circuit.opened_at) == (0, None, None)
     save_failures(3)
@@ -245,7 +245,7 @@ def test_failed_trial_doubles_backoff(sql):
     save_failures(3)
     sql("UPDATE queues_circuits SET state = 'half_open'")
 
-    assert [change.state for change in save_failures(1)] == ["open"]
+    assert [state for _, state, _ in save_failures(1)] == ["open"]
     assert get_backoff_seconds(sql) == 10
 
 
