@@ -6,9 +6,8 @@ Other programs can write to the audit table, so nothing here assumes a known act
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from django.db.models import Choices
 from django.utils import timezone
@@ -150,13 +149,12 @@ _FIELD_CHOICES: dict[str, type[Choices]] = {
 }
 
 
-@dataclass(frozen=True, kw_only=True)
-class Change:
-    """The masked values of one field before and after an action. None means that the side was not recorded."""
+class FieldChange(NamedTuple):
+    """The values of one field before and after a change. None means that the side is unknown."""
 
     label: str
-    before: str | None
-    after: str | None
+    before: object
+    after: object
 
 
 def get_action_label(code: str) -> str:
@@ -164,13 +162,13 @@ def get_action_label(code: str) -> str:
     return str(ACTIONS[code][0]) if code in ACTIONS else get_title(code)
 
 
-def get_changes(action: OperatorAction) -> list[Change]:
-    """Return the values that an entry recorded, field by field."""
+def get_changes(action: OperatorAction) -> list[FieldChange]:
+    """Return the masked values that an entry recorded, field by field."""
     if action.action == "note":  # Notes are shown on their letter or group.
         return []
     before, after = _as_mapping(action.before), _as_mapping(action.after)
     return [
-        Change(
+        FieldChange(
             label=str(_FIELD_LABELS.get(name) or get_label(name)),
             before=_format_value(name, before[name]) if name in before else None,
             after=_format_value(name, after[name]) if name in after else None,

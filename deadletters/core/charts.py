@@ -5,7 +5,7 @@ pixels from the top. Both are strings because templates would localize numbers.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import accumulate, count, pairwise
@@ -16,6 +16,9 @@ from deadletters.core import dates
 from deadletters.core.labels import format_time_unit
 
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
+
+Bucket = tuple[datetime, str, int]
+"""The start of a time interval, a series and its count."""
 
 MAX_SERIES = 5
 """The number of series shown separately. Smaller series are merged into OTHERS."""
@@ -33,14 +36,6 @@ _TICK_INTERVALS = (
     *(timedelta(days=days) for days in (1, 2, 7, 14, 30)),
 )
 _SI_PREFIXES = ((10**12, "T"), (10**9, "G"), (10**6, "M"), (10**3, "k"))
-
-
-@dataclass(frozen=True, kw_only=True)
-class Bucket:
-    """Counts by series for the time interval that starts at `at`."""
-
-    at: datetime
-    counts: Mapping[str, int]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -141,7 +136,7 @@ class _Scale:
 
     def bar_height(self, number: int) -> float:
         """Return the height of a bar. Any non-zero count is at least one unit high."""
-        return max(_fraction(number, self.top_count) * (self.bottom - MARGIN_TOP), 1.0 if number else 0.0)
+        return max(number / self.top_count * (self.bottom - MARGIN_TOP), 1.0 if number else 0.0)
 
 
 def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks: Iterable[Mark] = ()) -> BarChart:
@@ -169,10 +164,10 @@ def build_bar_chart(buckets: Iterable[Bucket], axis: Axis, *, height: int, marks
 
 def _sum_by_step(buckets: Iterable[Bucket], axis: Axis) -> Sequence[Counter[str]]:
     by_step: list[Counter[str]] = [Counter() for _ in range(axis.steps)]
-    for bucket in buckets:
-        step_index = axis.offset(bucket.at) // axis.step
-        if 0 <= step_index < axis.steps:
-            by_step[step_index].update({name: number for name, number in bucket.counts.items() if number > 0})
+    for at, name, number in buckets:
+        step_index = axis.offset(at) // axis.step
+        if 0 <= step_index < axis.steps and number > 0:
+            by_step[step_index][name] += number
     return by_step
 
 
@@ -204,10 +199,8 @@ def _build_bar(step_index: int, counts: Counter[str], series: Sequence[str], sca
     left, right = scale.x(at), scale.x(scale.axis.at(step_index + 1))
     gap = (right - left) / 6
     visible = [(index, _get_series_label(name), counts[name]) for index, name in enumerate(series) if counts[name]]
-    heights = [
-        _fraction(subtotal, total) * scale.bar_height(total)
-        for subtotal in accumulate((n for *_, n in visible), initial=0)
-    ]
+    subtotals = accumulate((number for *_, number in visible), initial=0)
+    heights = [subtotal / (total or 1) * scale.bar_height(total) for subtotal in subtotals]
     segments = [
         Segment(
             series=name,
@@ -295,10 +288,6 @@ def _format_time(at: datetime, axis: Axis) -> str:
     if axis.step >= DAY:
         return f"{at:%Y-%m-%d}"
     return dates.format_with_utc(at, axis.start.tzinfo, "%H:%M" if axis.span <= DAY else "%Y-%m-%d %H:%M")
-
-
-def _fraction(number: int, whole: int) -> float:
-    return number / whole if whole else 0.0
 
 
 def _format_number(value: float) -> str:

@@ -92,9 +92,7 @@ class Preview:
     `scan_limit` is set if the preview covers only that many of the run's letters.
     """
 
-    sources: Breakdown | None
-    types: Breakdown | None
-    targets: Breakdown | None
+    breakdowns: Sequence[Breakdown] | None
     ages: AgeSummary | None
     stream_count: int | None
     unsendable: Unsendable | None
@@ -103,12 +101,8 @@ class Preview:
     now: datetime
 
     @property
-    def breakdowns(self) -> Sequence[Breakdown]:
-        return [breakdown for breakdown in (self.sources, self.types, self.targets) if breakdown and breakdown.rows]
-
-    @property
     def is_incomplete(self) -> bool:
-        return None in (self.types, self.ages, self.stream_count, self.unsendable)
+        return None in (self.breakdowns, self.ages, self.stream_count, self.unsendable)
 
 
 def build_preview(run_id: UUID) -> Preview:
@@ -116,9 +110,7 @@ def build_preview(run_id: UUID) -> Preview:
     now = database_now()
     type_counts = _load(queries.count_by_type, run_id)
     return Preview(
-        sources=_build_breakdown(_("Source"), type_counts, "source"),
-        types=_build_breakdown(_("Type"), type_counts, "type"),
-        targets=_build_breakdown(_("Target"), type_counts, "target"),
+        breakdowns=None if type_counts is None else list(_build_breakdowns(type_counts)),
         ages=_load(queries.summarize_ages, run_id, now),
         stream_count=_load(queries.count_streams, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
@@ -132,16 +124,15 @@ def _load(query: Callable[..., T], *args: Any) -> T | None:
     return load_section(f"preview: {query.__name__}", lambda: query(*args), seconds=SECTION_TIMEOUT_SECONDS).value
 
 
-def _build_breakdown(title: str, type_counts: Sequence[TypeCount] | None, attribute: str) -> Breakdown | None:
-    if type_counts is None:
-        return None
-    counts: Counter[str] = Counter()
-    for row in type_counts:
-        if value := getattr(row, attribute):
-            counts[value] += row.count
-    rows = counts.most_common(MAX_BREAKDOWN_ROWS)
-    other_letters = counts.total() - sum(count for _value, count in rows)
-    return Breakdown(title=title, rows=rows, other_letters=other_letters, other_values=len(counts) - len(rows))
+def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
+    for title, attribute in ((_("Source"), "source"), (_("Type"), "type"), (_("Target"), "target")):
+        counts: Counter[str] = Counter()
+        for row in type_counts:
+            if value := getattr(row, attribute):
+                counts[value] += row.count
+        if rows := counts.most_common(MAX_BREAKDOWN_ROWS):
+            other_letters = counts.total() - sum(count for _value, count in rows)
+            yield Breakdown(title=title, rows=rows, other_letters=other_letters, other_values=len(counts) - len(rows))
 
 
 def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -> Iterator[Risk]:

@@ -88,23 +88,6 @@ class Summary:
         return self.recovered * 100 // self.completed if self.completed else None
 
 
-@dataclass(frozen=True, kw_only=True)
-class ChangesSinceVisit:
-    """The number of letters that failed since a visit, and of groups that appeared or regressed."""
-
-    letters: int
-    new: int
-    regressed: int
-
-
-@dataclass(frozen=True, kw_only=True)
-class RecentBuild:
-    """A recent build with the results of its retries. `is_live` means that a worker is running it."""
-
-    retries: build_retries.BuildRetrySummary
-    is_live: bool
-
-
 def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     """Return the headline figures."""
     by_source = count_by_source()
@@ -174,17 +157,17 @@ def get_top_groups(
     return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since, source=source)
 
 
-def get_changes_since(since: datetime, source: str | None = None) -> ChangesSinceVisit:
-    """Summarize the failures since the user's previous visit. The counts stop at `COUNT_CAP` + 1."""
+def get_changes_since(since: datetime, source: str | None = None) -> dict[str, int]:
+    """Count the failed "letters" and the "new" and "regressed" groups since a visit, up to `COUNT_CAP` + 1."""
     letters = _get_letters(source).filter(dead_lettered_at__gte=since).values("pk")[: COUNT_CAP + 1].count()
     if source:
         changes = sources.get_changes(source, since, limit=COUNT_CAP + 1)
-        return ChangesSinceVisit(letters=letters, new=len(changes.new), regressed=len(changes.regressed))
+        return {"letters": letters, "new": len(changes.new), "regressed": len(changes.regressed)}
     group_counts = FailureGroup.objects.filter(last_seen_at__gte=since)[: COUNT_CAP + 1].aggregate(
         new=Count("pk", filter=Q(first_seen_at__gt=since)),
         regressed=Count("pk", filter=Q(state=GroupState.REGRESSED, state_at__gt=since)),
     )
-    return ChangesSinceVisit(letters=letters, **group_counts)
+    return {"letters": letters, **group_counts}
 
 
 def get_actions_by_others(since: datetime, user: Any) -> Sequence[queries.AuditEntry]:
@@ -211,11 +194,11 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
     return CursorPage(rows=runs.build_rows(newest), total=unfinished.values("pk")[: COUNT_CAP + 1].count())
 
 
-def get_latest_builds(source: str | None = None) -> Sequence[RecentBuild]:
-    """Return the most recent builds, newest first."""
+def get_latest_builds(source: str | None = None) -> Sequence[tuple[build_retries.BuildRetrySummary, bool]]:
+    """Return the most recent builds, newest first, each with whether a worker is running it."""
     live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
     live |= {(name, name, build) for name, workers in summarize_workers().items() for build in workers.builds}
     return [
-        RecentBuild(retries=row, is_live=(row.generation.source, row.generation.service, row.generation.build) in live)
+        (row, (row.generation.source, row.generation.service, row.generation.build) in live)
         for row in build_retries.summarize_recent_builds(LAST_BUILDS, source)
     ]

@@ -18,7 +18,7 @@ from deadletters.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.models import RecoveryStatus, SubjectCount
 from deadletters.payloads.letters import get_view_version
 from deadletters.subjects.queries import count_by_subject
-from queues.db import fetch_all
+from queues.db import fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 20_000
@@ -30,35 +30,16 @@ SUBJECTS_PER_TYPE = 5
 
 _TYPE_AND_ID = re.compile(r"(?P<type>[^\s:#]+)(?:[\s:#]+(?P<id>.*))?", re.DOTALL)
 
-# A loose index scan: one lookup per distinct type.
-_WITH_TYPES = """
-WITH RECURSIVE types (type) AS (
-    (SELECT left(type, %(prefix)s) FROM deadletters_subject_counts WHERE n > 0 ORDER BY 1 LIMIT 1)
-    UNION ALL
-    SELECT (SELECT left(c.type, %(prefix)s) FROM deadletters_subject_counts c
-             WHERE c.n > 0 AND left(c.type, %(prefix)s) > t.type ORDER BY 1 LIMIT 1)
-      FROM types t WHERE t.type IS NOT NULL
-)
-"""
-
-_TYPES = "SELECT type FROM types WHERE type IS NOT NULL LIMIT %(max_types)s"
 
 _TOP_BY_TYPE = f"""
 SELECT top.subject_key, top.type, top.id
-  FROM (SELECT type FROM types WHERE type IS NOT NULL LIMIT %(max_types)s) t
+  FROM unnest(%(types)s::text[]) t (type)
  CROSS JOIN LATERAL (
        SELECT c.subject_key, c.type, c.id FROM deadletters_subject_counts c
         WHERE left(c.type, %(prefix)s) = t.type AND c.recovery_status = {RecoveryStatus.PENDING} AND c.n > 0
         ORDER BY c.n DESC LIMIT %(limit)s) top
 """  # noqa: S608 - built from constants
 
-# The key that the search term would have as an ID of the requested type, or else of each known type.
-_EXACT_CANDIDATES = """
-SELECT deadletters_subject_key(t.type, %(term)s), t.type, %(term)s::text
-  FROM (SELECT type FROM types WHERE %(type)s = '' AND length(type) < %(prefix)s
-        UNION ALL
-        SELECT %(type)s WHERE %(type)s <> '' LIMIT %(max_types)s) t
-"""
 
 # Compares the masked ID, so that a secret cannot be guessed one character at a time.
 _PREFIX_MATCHES = f"""
@@ -92,22 +73,13 @@ class SubjectRow:
         return sum(self.by_status.values())
 
 
-@dataclass(frozen=True, kw_only=True)
-class TopSubjects:
-    """The subjects of one type that have the most open letters."""
-
-    type: str
-    rows: Sequence[SubjectRow]
-
-
-def get_top_subjects_by_type() -> Sequence[TopSubjects]:
+def get_top_subjects_by_type() -> Sequence[tuple[str, list[SubjectRow]]]:
     """Return the top subjects of up to `MAX_TYPES` types, starting with the type of the most affected subject."""
-    params = {"prefix": TYPE_PREFIX, "max_types": MAX_TYPES, "limit": SUBJECTS_PER_TYPE}
+    params = {"prefix": TYPE_PREFIX, "types": _list_types(), "limit": SUBJECTS_PER_TYPE}
     by_type = defaultdict(list)
-    for row in _build_rows(fetch_all(_WITH_TYPES + _TOP_BY_TYPE, params)):
+    for row in _build_rows(fetch_all(_TOP_BY_TYPE, params)):
         by_type[row.type].append(row)
-    types = [TopSubjects(type=subject_type, rows=rows) for subject_type, rows in by_type.items()]
-    return sorted(types, key=lambda top: (-max(row.open for row in top.rows), top.type))
+    return sorted(by_type.items(), key=lambda item: (-max(row.open for row in item[1]), item[0]))
 
 
 def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
@@ -162,6 +134,10 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     )
 
 
+def _list_types() -> list[str]:
+    return fetch_distinct("deadletters_subject_counts", f"left(type, {TYPE_PREFIX})", where="n > 0", limit=MAX_TYPES)
+
+
 def _has_unmasked_ids() -> bool:
     versions = SubjectCount.objects.aggregate(Min("rules_version"), Max("rules_version"))
     return any(version not in (None, get_view_version()) for version in versions.values())
@@ -172,8 +148,7 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
     match = _TYPE_AND_ID.fullmatch(filters.q)
     if filters.type or not match:
         return filters
-    rows = fetch_all(_WITH_TYPES + _TYPES, {"prefix": TYPE_PREFIX, "max_types": MAX_TYPES})
-    types = [name for (name,) in rows if len(name) < TYPE_PREFIX and mask_text(name) == name]
+    types = [name for name in _list_types() if len(name) < TYPE_PREFIX and mask_text(name) == name]
     types = [name for name in (match["type"], *types) if name in types and name.lower() == match["type"].lower()]
     return replace(filters, type=types[0], q=match["id"] or "") if types else filters
 
@@ -182,8 +157,9 @@ def _find_exact(filters: SubjectFilter) -> list[tuple[Any, ...]]:
     """Return (key, type, ID) for the subjects that could have the search term as their ID. Secret IDs never match."""
     if not filters.q or filters.after:
         return []
-    params = {"type": filters.type, "term": filters.q, "prefix": TYPE_PREFIX, "max_types": MAX_TYPES}
-    candidates = fetch_all(_WITH_TYPES + _EXACT_CANDIDATES, params)
+    types = [filters.type] if filters.type else [name for name in _list_types() if len(name) < TYPE_PREFIX]
+    sql = "SELECT deadletters_subject_key(type, %(id)s), type, %(id)s::text FROM unnest(%(types)s::text[]) type"
+    candidates = fetch_all(sql, {"types": types, "id": filters.q})
     return [candidate for candidate in candidates if mask_subject(candidate[1], filters.q) == filters.q]
 
 

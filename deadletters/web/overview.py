@@ -15,13 +15,14 @@ from deadletters.core.sections import load_section
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter
-from deadletters.operations.queries import depth
+from deadletters.operations.queries import depth, pauses
 from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import overview as queries
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import check_source_param, get_source_filter
+from queues import stats
 
 
 class SectionDefinition(NamedTuple):
@@ -51,8 +52,17 @@ def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> 
 
 
 def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> Any:
-    shown = list_shown_queues()
-    return [row for row in depth.summarize_sources(now=now) if row.source in shown and source in (None, row.source)]
+    depths, paused = stats.get_depths(), pauses.summarize(now).by_source
+    return [
+        {
+            "source": queue,
+            "depth": depths[queue],
+            "oldest_due_at": depth.get_depth(queue, now=now, due_only=True).oldest_due_at,
+            "pause": paused.get(queue),
+        }
+        for queue in list_shown_queues()
+        if source in (None, queue)
+    ]
 
 
 SECTIONS = {

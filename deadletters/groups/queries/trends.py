@@ -9,7 +9,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_noop
 
 from deadletters.conf import conf
-from deadletters.core.charts import DAY, HOUR, MINUTE, Axis, BarChart, Bucket, Mark, build_bar_chart
+from deadletters.core.charts import DAY, HOUR, MINUTE, Axis, BarChart, Mark, build_bar_chart
 from deadletters.groups.queries import counts, sources
 from deadletters.models import FailureGroup, Generation, GroupCount, GroupFingerprint
 from queues.conf import UNVERSIONED
@@ -74,7 +74,7 @@ def get_overall_trend(span: Span, *, now: datetime, source: str | None = None) -
 
 
 def _build_chart(failure_counts: Sequence[counts.FailureCount], axis: Axis, builds: QuerySet[Generation]) -> BarChart:
-    buckets = [Bucket(at=at, counts={generation or "–": failures}) for at, generation, failures in failure_counts]
+    buckets = [(at, generation or "–", failures) for at, generation, failures in failure_counts]
     # A connector, such as the one for Celery, may run this project's builds. One deploy gets one marker.
     in_project = Exists(builds.filter(source="", build=OuterRef("build")))
     named_builds = builds.exclude(build=UNVERSIONED).exclude(in_project, source__in=list(conf().connectors))

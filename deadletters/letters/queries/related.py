@@ -1,7 +1,5 @@
 """Find the letters that a letter's page links to: previous, next and similar."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import datetime
 from uuid import UUID
 
@@ -15,35 +13,19 @@ SUBJECT_SCAN_LIMIT = 200
 """Number of a subject's most recently created letters from which the similar ones are chosen."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class AdjacentLetters:
-    """The ids on either side of a letter in a list. None marks the end of the list."""
-
-    newer: UUID | None
-    older: UUID | None
-
-
-@dataclass(frozen=True, kw_only=True)
-class SimilarLetters:
-    """Other letters with the same fingerprint or subject, newest first."""
-
-    same_error: Sequence[DeadLetter]
-    same_subject: Sequence[DeadLetter]
-
-
-def get_adjacent(letter: DeadLetter, filters: LetterFilter, *, now: datetime) -> AdjacentLetters:
-    """Return the letter's neighbours in a filtered list. The letter itself need not match the filter."""
+def get_adjacent(letter: DeadLetter, filters: LetterFilter, *, now: datetime) -> dict[str, UUID | None]:
+    """Return the IDs of the next "newer" and "older" letters in a list, if any. The letter need not be in it."""
     querysets = listing.get_adjacent_querysets(filters, Cursor(at=letter.dead_lettered_at, id=letter.pk), now=now)
     first, *others = (letters.values_list("dead_lettered_at", "pk")[:1] for letters in querysets)
     sort_keys = list(first.union(*others, all=True))
     own_key = (letter.dead_lettered_at, letter.pk)
     _, newer = min((key for key in sort_keys if key > own_key), default=(None, None))
     _, older = max((key for key in sort_keys if key < own_key), default=(None, None))
-    return AdjacentLetters(newer=newer, older=older)
+    return {"newer": newer, "older": older}
 
 
-def get_similar(letter: DeadLetter, subject: DeadLetterSubject | None) -> SimilarLetters:
-    """Return up to MAX_SIMILAR letters that share the letter's fingerprint, and as many that share the subject."""
+def get_similar(letter: DeadLetter, subject: DeadLetterSubject | None) -> dict[str, list[DeadLetter]]:
+    """Return the newest MAX_SIMILAR other letters with the "same_error", and as many with the "same_subject"."""
     others = DeadLetter.objects.newest_first().exclude(pk=letter.pk).only(*LIST_FIELDS)
     same_error = others.filter(
         error_fingerprint=letter.error_fingerprint, error_fingerprint_version=letter.error_fingerprint_version
@@ -52,4 +34,4 @@ def get_similar(letter: DeadLetter, subject: DeadLetterSubject | None) -> Simila
     if subject is not None:
         links = DeadLetterSubject.objects.filter(subject_key=subject.subject_key, type=subject.type, id=subject.id)
         same_subject = others.filter(pk__in=links.order_by("-dead_letter").values("dead_letter")[:SUBJECT_SCAN_LIMIT])
-    return SimilarLetters(same_error=list(same_error[:MAX_SIMILAR]), same_subject=list(same_subject[:MAX_SIMILAR]))
+    return {"same_error": list(same_error[:MAX_SIMILAR]), "same_subject": list(same_subject[:MAX_SIMILAR])}

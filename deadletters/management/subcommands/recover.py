@@ -175,7 +175,7 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     yield f"{run.scope_label}: {count:,} letter{pluralize(count)} in run {run.run_id}"
     if left_out:
         yield f"  Left out, because your permission does not cover their sources: {left_out:,}"
-    for breakdown in preview.breakdowns:
+    for breakdown in preview.breakdowns or ():
         shares = ", ".join(f"{name} {count:,}" for name, count in breakdown.rows)
         if breakdown.other_letters:
             shares += f" and {breakdown.other_letters:,} in {breakdown.other_values:,} others"

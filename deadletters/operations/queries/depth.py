@@ -5,11 +5,10 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from deadletters.operations.queries import pauses
-from queues import stats
 from queues.core.dead_letters import REMOTE_PREFIX
-from queues.core.sources import PERSPECTIVES, SOURCES, STOPPED_UNTIL
+from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_all
-from queues.models import Source, SourcePause
+from queues.models import Source
 
 SCAN_LIMIT = 1_000
 """Messages examined in each range of due times: due, future and stopped."""
@@ -103,17 +102,6 @@ class Depth:
         return None if counter_depth is None else max(counter_depth, scanned)
 
 
-@dataclass(frozen=True, kw_only=True)
-class SourceSummary:
-    """A source's row on the overview page. `depth` is exact; see `Depth` for `oldest_due_at` and `scan_limit`."""
-
-    source: str
-    depth: int
-    oldest_due_at: datetime | None
-    scan_limit: int | None
-    pause: SourcePause | None
-
-
 def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
     """Count a source's messages by state in one query. With `due_only`, skip messages that are due after `now`."""
     # Each perspective is a separate queue within the shared table.
@@ -152,20 +140,3 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
         oldest_due_at=oldest_due_at,
         scan_limit=SCAN_LIMIT if "waiting" in capped else None,
     )
-
-
-def summarize_sources(*, now: datetime) -> list[SourceSummary]:
-    """Return a summary of each source, in the order of `SOURCES`."""
-    depths = stats.get_depths()
-    source_pauses = pauses.summarize(now).by_source
-    due = {source: get_depth(source, now=now, due_only=True) for source in SOURCES}
-    return [
-        SourceSummary(
-            source=source,
-            depth=depths[source],
-            oldest_due_at=due[source].oldest_due_at,
-            scan_limit=due[source].scan_limit,
-            pause=source_pauses.get(source),
-        )
-        for source in SOURCES
-    ]

@@ -1,6 +1,6 @@
 """Queries for blocked streams and outbox destinations."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -8,7 +8,7 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 
 from deadletters.filters import CursorPage, StreamCursor, StreamFilter
-from deadletters.letters.queries.rows import load_error_lines
+from deadletters.letters.queries.listing import get_summaries
 from deadletters.models import DeadLetter
 from queues.core.sources import Queue
 from queues.models import CircuitState, Destination, Stream
@@ -18,13 +18,17 @@ COUNT_CAP = 100
 MAX_DESTINATIONS = 200
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True)
 class BlockedStream:
     """A stream that waits until the dead letter `held_by` is resolved or an operator unblocks it."""
 
     queue: Queue
     stream_id: UUID
     held_by: UUID
+    letter: DeadLetter | None
+    """None if the letter has been deleted."""
+    waiting: int
+    """The number of queued messages, up to `COUNT_CAP + 1`."""
 
 
 def get_blocked_streams(filters: StreamFilter) -> CursorPage[BlockedStream]:
@@ -38,27 +42,14 @@ def get_blocked_streams(filters: StreamFilter) -> CursorPage[BlockedStream]:
     columns = ("queue", "stream_id", "held_by")
     keys = list(streams.order_by("queue", "stream_id").values_list(*columns)[: filters.size + 1])
     page_keys = keys[: filters.size]
+    letters = get_summaries(held_by for *_, held_by in page_keys)
+    waiting = count_stream_messages([(queue, stream_id) for queue, stream_id, _ in page_keys], COUNT_CAP + 1)
     rows = [
-        BlockedStream(queue=Queue.named(queue), stream_id=stream_id, held_by=held_by)
+        BlockedStream(Queue.named(queue), stream_id, held_by, letters.get(held_by), waiting[queue, stream_id])
         for queue, stream_id, held_by in page_keys
     ]
     next_cursor = StreamCursor(queue=page_keys[-1][0], id=page_keys[-1][1]) if len(keys) > filters.size else None
     return CursorPage(rows=rows, next=next_cursor)
-
-
-def get_blocking_letters(streams: Sequence[BlockedStream]) -> Mapping[UUID, DeadLetter]:
-    """Return the letters that block the streams, by id. Deleted letters are omitted."""
-    columns = ("dead_letter_id", "message_type", "dead_lettered_at", "recovery_status", "source_id")
-    ids = {stream.held_by for stream in streams}
-    letters = DeadLetter.objects.only("source_table", *columns).in_bulk(ids)
-    load_error_lines(letters.values())
-    return letters
-
-
-def count_waiting(streams: Sequence[BlockedStream]) -> Mapping[BlockedStream, int]:
-    """Count each stream's queued messages, up to `COUNT_CAP + 1`."""
-    counts = count_stream_messages([(stream.queue.name, stream.stream_id) for stream in streams], COUNT_CAP + 1)
-    return {stream: counts[(stream.queue.name, stream.stream_id)] for stream in streams}
 
 
 def get_destinations() -> Sequence[Destination]:

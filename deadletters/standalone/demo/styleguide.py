@@ -7,12 +7,13 @@ from django.shortcuts import render
 from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
+from deadletters.audit.descriptions import FieldChange
 from deadletters.core import permissions
 from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.core.sections import Section, SectionError
 from deadletters.models import RecoveryStatus
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import ActionForm, FieldChange, VersionedActionForm
+from deadletters.web.common.forms import ActionForm, VersionedActionForm
 
 
 class ExampleForm(ActionForm):

@@ -3,22 +3,15 @@
 from collections.abc import Mapping, Sequence
 from copy import copy
 from http import HTTPStatus
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from django import forms
 from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.audit.descriptions import FieldChange
 from deadletters.core.exceptions import add_service_error
-
-
-class FieldChange(NamedTuple):
-    """A value that changed after the user loaded the page. `before` is None if the earlier value is unknown."""
-
-    label: str
-    before: object
-    after: object
 
 
 class ActionForm(forms.Form):

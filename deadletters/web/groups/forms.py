@@ -12,6 +12,7 @@ from django.utils import timezone
 from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.audit.descriptions import FieldChange
 from deadletters.core import dates
 from deadletters.core.fields import ReasonField
 from deadletters.filters import SIZES
@@ -19,7 +20,7 @@ from deadletters.groups import merging, services
 from deadletters.letters.descriptions import described, group_title
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.models import Disposition, FailureGroup, GroupState
-from deadletters.web.common.forms import ActionForm, FieldChange, SeenField, VersionedActionForm
+from deadletters.web.common.forms import ActionForm, SeenField, VersionedActionForm
 from queues.masking.text import mask_text
 
 UNMUTED: Mapping[str, object] = {"muted_until": None, "muted_until_generation": None}
@@ -58,6 +59,8 @@ class GroupActionForm(VersionedActionForm):
 
     name: ClassVar[str]
     success_message: ClassVar[Any]
+    values: ClassVar[Mapping[str, object]]
+    """The changes of an action without input."""
 
     action = forms.CharField(widget=forms.HiddenInput)
     seen = SeenField()
@@ -69,7 +72,7 @@ class GroupActionForm(VersionedActionForm):
 
     def get_changes(self) -> Mapping[str, object]:
         """Return the new values of the group's fields."""
-        raise NotImplementedError
+        return self.values
 
     def save(self) -> bool:
         """Apply the action, and return False if it changed nothing. Raises the errors of the service."""
@@ -137,27 +140,21 @@ class MuteForm(GroupActionForm):
 class UnmuteForm(GroupActionForm):
     name = "unmute"
     success_message = _("Group unmuted.")
-
-    def get_changes(self) -> Mapping[str, object]:
-        return UNMUTED
+    values = UNMUTED
 
 
 class HoldForm(GroupActionForm):
     name = "hold"
     success_message = _("Group held. Its open letters and any new ones will be held within seconds.")
+    values = {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
 
     reason = ReasonField(help_text=_("Holds the group's open letters and any new ones until you release the group."))
-
-    def get_changes(self) -> Mapping[str, object]:
-        return {"operator_disposition": Disposition.HOLD_INDEFINITELY.value}
 
 
 class ReleaseForm(GroupActionForm):
     name = "release"
     success_message = _("Group released. Its letters will be reopened within seconds.")
-
-    def get_changes(self) -> Mapping[str, object]:
-        return {"operator_disposition": Disposition.NONE.value}
+    values = {"operator_disposition": Disposition.NONE.value}
 
 
 class ResolveForm(GroupActionForm):
@@ -188,9 +185,7 @@ class ResolveForm(GroupActionForm):
 class ReopenForm(GroupActionForm):
     name = "reopen"
     success_message = _("Group reopened.")
-
-    def get_changes(self) -> Mapping[str, object]:
-        return {"state": GroupState.ONGOING.value, "fixed_in_generation": None}
+    values = {"state": GroupState.ONGOING.value, "fixed_in_generation": None}
 
 
 class LinksForm(GroupActionForm):
@@ -269,7 +264,7 @@ class BulkTriageForm(ActionForm):
         changes: dict[str, Mapping[str, object]] = {
             "assign": {"owner": user.get_username()},
             "mute": {**UNMUTED, "muted_until": timezone.now().replace(microsecond=0) + MUTE_DURATIONS["1h"]},
-            "hold": {"operator_disposition": Disposition.HOLD_INDEFINITELY.value},
+            "hold": HoldForm.values,
             "resolve": {"state": GroupState.RESOLVED.value, "fixed_in_generation": None},
         }
         return changes[self.cleaned_data["action"]]

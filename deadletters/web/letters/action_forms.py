@@ -15,6 +15,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.audit.descriptions import FieldChange
 from deadletters.core import dates
 from deadletters.core.digests import get_digest
 from deadletters.core.fields import ReasonField
@@ -26,7 +27,7 @@ from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
 from deadletters.payloads.patches import set_arguments
-from deadletters.web.common.forms import ActionForm, FieldChange, SeenField
+from deadletters.web.common.forms import ActionForm, SeenField
 from queues.masking.text import mask_text
 
 STATE_COLUMNS = ("recovery_status", "operator_disposition", "decided_at", "occurrence_count", "edited_version")

@@ -16,6 +16,7 @@ from django.utils import timezone, translation
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_http_methods, require_POST
 
+from deadletters.audit.descriptions import FieldChange
 from deadletters.audit.log import authorize_selection
 from deadletters.core.exceptions import error_message
 from deadletters.core.fields import LocalDateTimeField, ReasonField
@@ -32,7 +33,7 @@ from deadletters.letters.services import bulk
 from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
-from deadletters.web.common.forms import ActionForm, FieldChange
+from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.http import get_list_url
 from deadletters.web.common.owners import get_owner_warning
 from deadletters.web.common.params import allow_params

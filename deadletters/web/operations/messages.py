@@ -17,6 +17,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST, require_safe
 
+from deadletters.audit.descriptions import FieldChange
 from deadletters.core import permissions
 from deadletters.core.digests import get_digest
 from deadletters.core.rights import get_allowed_sources
@@ -27,7 +28,6 @@ from deadletters.operations.pauses import get_affected_sources
 from deadletters.operations.queries.detail import find_letter_id, get_message
 from deadletters.operations.queries.messages import get_page
 from deadletters.web.common.decorators import require_permission
-from deadletters.web.common.forms import FieldChange
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params

@@ -151,13 +151,7 @@ def _render_streams(request: HttpRequest, conflict: str = "") -> HttpResponse:
             return invalid_request(request, context["filter_error"])
         return _render(request, "streams.html", context, HTTPStatus.BAD_REQUEST)
     page = streams.get_blocked_streams(context["filters"])
-    letters, waiting = streams.get_blocking_letters(page.rows), streams.count_waiting(page.rows)
-    context |= {
-        "page": page,
-        "rows": [(stream, letters.get(stream.held_by), waiting[stream]) for stream in page.rows],
-        "count_cap": streams.COUNT_CAP,
-        "conflict": conflict,
-    }
+    context |= {"page": page, "count_cap": streams.COUNT_CAP, "conflict": conflict}
     return _render(request, "streams.html", context, HTTPStatus.CONFLICT if conflict else HTTPStatus.OK)
 
 

@@ -17,6 +17,7 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 from django_htmx.http import HttpResponseClientRedirect
 
+from deadletters.audit.descriptions import FieldChange
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field, error_message
@@ -35,7 +36,7 @@ from deadletters.recovery.waits import get_wait
 from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response, invalid_request
-from deadletters.web.common.forms import FieldChange, VersionedActionForm
+from deadletters.web.common.forms import VersionedActionForm
 from deadletters.web.common.http import get_referring_page, wants_fragment
 from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params

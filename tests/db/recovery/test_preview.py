@@ -76,13 +76,13 @@ def test_preview_counts_waiting_letters():
 
     preview = build_preview(run.pk)
 
-    assert dict(preview.sources.rows) == {
+    assert dict(preview.breakdowns[0].rows) == {
         "wh_inbox": 2,
         "wh_outbox": 1,
         "wh_perspective_events": 1,
     }
-    assert preview.types.rows[0] == ("a.A", 2)
-    assert dict(preview.targets.rows) == {"bank": 1, "totals": 1}
+    assert preview.breakdowns[1].rows[0] == ("a.A", 2)
+    assert dict(preview.breakdowns[2].rows) == {"bank": 1, "totals": 1}
     assert dict(preview.ages.buckets) == {
         "under 1 hour": 1,
         "under 1 day": 1,
@@ -98,7 +98,7 @@ def test_preview_counts_waiting_letters():
 def test_breakdown_summarizes_rare_values():
     run = create_run([create_letter(message_type=f"type.Number{n}") for n in range(10)])
 
-    types = build_preview(run.pk).types
+    types = build_preview(run.pk).breakdowns[1]
 
     assert (len(types.rows), types.other_letters, types.other_values) == (8, 2, 2)
 
@@ -223,7 +223,7 @@ def test_preview_reports_its_scan_limit(monkeypatch):
     preview = build_preview(run.pk)
 
     assert preview.scan_limit == 2
-    assert sum(count for _, count in preview.types.rows) == 2
+    assert sum(count for _, count in preview.breakdowns[1].rows) == 2
 
 
 def test_slow_section_is_omitted(monkeypatch):
@@ -235,7 +235,7 @@ def test_slow_section_is_omitted(monkeypatch):
 
     assert preview.stream_count is None
     assert preview.is_incomplete
-    assert preview.types.rows[0][1] == 1
+    assert preview.breakdowns[1].rows[0][1] == 1
     with connection.cursor() as cursor:
         cursor.execute("SHOW statement_timeout")
         assert cursor.fetchone() == ("0",)
@@ -249,14 +249,14 @@ def test_failed_section_is_omitted_and_logged(monkeypatch):
         preview = build_preview(run.pk)
 
     assert preview.ages is None
-    assert preview.types.rows[0][1] == 1
+    assert preview.breakdowns[1].rows[0][1] == 1
     assert [(line["event"], line["sqlstate"]) for line in logged] == [("section_failed", "22P02")]
 
 
 def test_empty_run_has_an_empty_preview():
     preview = build_preview(create_run(state=RunState.READY).pk)
 
-    assert (preview.types.rows, preview.stream_count, preview.ages.oldest) == ([], 0, None)
+    assert (preview.breakdowns, preview.stream_count, preview.ages.oldest) == ([], 0, None)
     assert [risk.key for risk in preview.risks] == ["no_worker"]
 
 

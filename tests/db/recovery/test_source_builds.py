@@ -230,7 +230,7 @@ def test_charts_mark_the_deploys_of_the_sources_that_they_show():
     assert get_labels(trends.get_group_trend(group, span, now=now)) == ["1.1 (billing)"]
     partners = FailureGroup.objects.exclude(pk=group.pk).get()
     assert get_labels(trends.get_group_trend(partners, span, now=now)) == ["p1"]
-    assert [build.is_live for build in get_latest_builds("shop")] == [True]
+    assert [is_live for _build, is_live in get_latest_builds("shop")] == [True]
 
 
 @pytest.mark.parametrize("follows_project_first", [True, False])

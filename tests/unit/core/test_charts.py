@@ -30,7 +30,7 @@ COUNTS = st.integers(0, 10**18) | st.integers(0, 5)
 
 def make_chart(*counts: dict[str, int], axis: Axis = TODAY, marks: tuple[Mark, ...] = ()) -> BarChart:
     """Build a chart with one bucket per interval."""
-    buckets = [Bucket(at=axis.at(index), counts=step_counts) for index, step_counts in enumerate(counts)]
+    buckets = [(axis.at(index), *item) for index, step_counts in enumerate(counts) for item in step_counts.items()]
     return build_bar_chart(buckets, axis, height=200, marks=marks)
 
 
@@ -65,7 +65,7 @@ def test_data_outside_the_axis_is_ignored() -> None:
     late, early = MIDNIGHT + 24 * HOUR, MIDNIGHT - timedelta(microseconds=1)
     times = [early, MIDNIGHT, MIDNIGHT + timedelta(minutes=59), late]
     chart = build_bar_chart(
-        [Bucket(at=at, counts={"a": 1, "b": -5}) for at in times],
+        [(at, *item) for at in times for item in (("a", 1), ("b", -5))],
         TODAY,
         height=200,
         marks=[Mark(at=at, label="g") for at in times],
@@ -140,12 +140,12 @@ def test_small_count_stays_visible() -> None:
 
 
 BUCKETS = st.lists(
-    st.builds(
-        Bucket,
-        at=st.datetimes(datetime(2026, 1, 30), datetime(2026, 2, 3), timezones=st.just(UTC)),  # noqa: DTZ001 - zone added
-        counts=st.dictionaries(st.text(max_size=3), COUNTS, max_size=8),
+    st.tuples(
+        st.datetimes(datetime(2026, 1, 30), datetime(2026, 2, 3), timezones=st.just(UTC)),  # noqa: DTZ001 - zone added
+        st.text(max_size=3),
+        COUNTS,
     ),
-    max_size=20,
+    max_size=160,
 )
 
 

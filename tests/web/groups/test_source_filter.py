@@ -93,7 +93,7 @@ def test_overview_counts_only_the_source(client, shared):
     assert (summary.open, summary.held, summary.last_hour, summary.workers, summary.completed) == (1, 1, 1, 0, 0)
     assert summary.oldest.source_table == "billing"
     assert [(row.group, row.open) for row in values["groups"]] == [(shared, 1)]
-    assert values["activity"]["changes"].letters == 2
+    assert values["activity"]["changes"]["letters"] == 2
     assert [row.run.sources for row in values["runs"].rows] == [["billing"]]
     assert values["subjects"] == [{"type": "order", "id": "42", "open": 1}]
     assert values["queues"] == []

@@ -37,7 +37,7 @@ def open_letter(page, letter, **params):
 
 def get_adjacent(page, letter, list_query):
     adjacent = open_letter(page, letter, **{"in": list_query}).context["adjacent"]
-    return adjacent.older, adjacent.newer
+    return adjacent["older"], adjacent["newer"]
 
 
 def create_in_stream(stream_id, position, **fields):

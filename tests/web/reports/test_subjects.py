@@ -271,8 +271,8 @@ def test_list_shows_the_top_subjects_of_each_type(page):
 
     types = page.get("/subjects/").context["types"]
 
-    assert [(top.type, len(top.rows)) for top in types] == [("customer", 1), ("order", 5)]
-    assert [(row.id, row.open) for row in types[1].rows] == [("6", 8), ("5", 6), ("4", 5), ("3", 4), ("2", 3)]
+    assert [(name, len(rows)) for name, rows in types] == [("customer", 1), ("order", 5)]
+    assert [(row.id, row.open) for row in types[1][1]] == [("6", 8), ("5", 6), ("4", 5), ("3", 4), ("2", 3)]
 
 
 @pytest.mark.parametrize("term", ["order 1042", "Order #1042", "order:1042", "order 10", "order"])

@@ -26,7 +26,7 @@ def test_new_and_regressed_groups_are_counted_and_marked(page):
 
     assert {get_text(title) for title in select(response, "tr:has(.group-unread) .group-title")} == marked
     changes = get_section_value(page, "activity")["changes"]
-    assert (changes.letters, changes.new, changes.regressed) == (3, 1, 1)
+    assert (changes["letters"], changes["new"], changes["regressed"]) == (3, 1, 1)
     assert count_listed_letters(page, get_links(get_section(page, "activity"), "li a")[0]) == 3
 
 
