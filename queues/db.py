@@ -1,9 +1,12 @@
-"""Run SQL that the ORM cannot express, on the default database."""
+"""Connect to the default database, and run SQL that the ORM cannot express."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
+from uuid import UUID
 
-from django.db import connection
+from django.db import DEFAULT_DB_ALIAS, connection, connections
+
+CONNECT_TIMEOUT_SECONDS = 10
 
 Params = Sequence[Any] | Mapping[str, Any] | None
 
@@ -40,3 +43,19 @@ def fetch_distinct(table: str, expression: str, *, where: str, limit: int, **par
         SELECT value FROM scan WHERE value IS NOT NULL LIMIT {limit}
     """  # noqa: S608 - callers pass constants
     return [value for (value,) in fetch_all(sql, params)]
+
+
+def uuid_array(ids: Iterable[UUID]) -> str:
+    """Format UUIDs as an array literal, which is cheaper than having psycopg adapt each element of a list."""
+    return "{" + ",".join(value.hex for value in ids) + "}"
+
+
+def use_unpooled_connection() -> Any:
+    """Replace the current thread's default connection with a new, unopened one, and return it.
+
+    It never waits for the pool, and once it is closed, a forked process has nothing to inherit.
+    """
+    unpooled = connections[DEFAULT_DB_ALIAS] = connections.create_connection(DEFAULT_DB_ALIAS).copy()
+    unpooled.settings_dict["OPTIONS"].pop("pool", None)
+    unpooled.settings_dict["OPTIONS"].setdefault("connect_timeout", CONNECT_TIMEOUT_SECONDS)
+    return unpooled

@@ -41,10 +41,10 @@ from uuid_utils.compat import uuid7
 from queues.conf import conf
 from queues.core.registry import registry
 from queues.core.sources import SHORT_NAMES
+from queues.db import use_unpooled_connection
 from queues.logs import get_logger
 from queues.models import ServiceInstance
 from queues.store import workers
-from queues.store.connections import use_unpooled_connection
 from queues.store.workers import Build, RunningMessage
 
 log = get_logger(__name__)

@@ -20,10 +20,10 @@ from django.db.models.functions import Now
 
 from queues import schedule, wakeups
 from queues.conf import conf
+from queues.db import use_unpooled_connection
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate
 from queues.models import DueWork
-from queues.store.connections import use_unpooled_connection
 
 log = get_logger(__name__)
 

@@ -38,8 +38,8 @@ from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.records import parse_record
 from queues.conf import conf
 from queues.core.outcomes import Terminal
+from queues.db import use_unpooled_connection
 from queues.masking.text import mask_and_truncate
-from queues.store.connections import use_unpooled_connection
 from queues.transports.kombu import borrow_publisher
 
 

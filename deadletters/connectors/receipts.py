@@ -14,9 +14,8 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
-from queues.db import fetch_all, fetch_value
+from queues.db import fetch_all, fetch_value, uuid_array
 from queues.logs import get_logger
-from queues.store.arrays import uuid_array
 
 log = get_logger(__name__)
 

@@ -12,8 +12,7 @@ from deadletters.connectors.registry import get_connector
 from deadletters.models import RecoveryStatus
 from queues.core.exceptions import PublishUnconfirmed
 from queues.core.outcomes import Terminal
-from queues.db import fetch_all
-from queues.store.arrays import uuid_array
+from queues.db import fetch_all, uuid_array
 from queues.transports.base import OutgoingMessage
 
 # An edited payload may be stored only as jsonb. "LATERAL (... LIMIT 1)" forces a lookup by key.

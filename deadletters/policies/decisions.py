@@ -10,8 +10,7 @@ from uuid import UUID
 from django.forms.models import model_to_dict
 
 from deadletters.models import DeadLetter, RecoveryPolicy
-from queues.db import fetch_all
-from queues.store.arrays import uuid_array
+from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
 
 

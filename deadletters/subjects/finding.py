@@ -16,9 +16,8 @@ from deadletters.models import DeadLetterPayload, SubjectRule
 from deadletters.models.subjects import estimate_growth
 from deadletters.payloads.letters import LETTER_PAYLOAD, read_letters, select_payload
 from deadletters.subjects import expressions
-from queues.db import fetch_all
+from queues.db import fetch_all, uuid_array
 from queues.logs import get_logger
-from queues.store.arrays import uuid_array
 
 log = get_logger(__name__)
 

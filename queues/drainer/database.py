@@ -14,8 +14,7 @@ from deadletters.common.introspect import safe_isinstance
 from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
-from queues.db import fetch_value
-from queues.store.connections import use_unpooled_connection
+from queues.db import fetch_value, use_unpooled_connection
 
 _BUILD_RESET_SQL = """
 SELECT format('RESET ALL; SET role = %L', current_setting('role'))

@@ -13,8 +13,8 @@ from django.db import connection
 from kombu.utils import compat
 
 from queues.core.registry import MAX_CONCURRENCY
+from queues.db import use_unpooled_connection
 from queues.drainer import database
-from queues.store.connections import use_unpooled_connection
 
 
 class Threads:

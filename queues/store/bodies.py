@@ -7,8 +7,7 @@ from uuid import UUID
 
 from queues.core.dead_letters import LoadedRecovery
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
-from queues.db import fetch_all
-from queues.store.arrays import uuid_array
+from queues.db import fetch_all, uuid_array
 
 
 class Body(NamedTuple):

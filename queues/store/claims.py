@@ -18,9 +18,8 @@ from queues.core.dead_letters import MessageIdentity
 from queues.core.exceptions import LeaseLost
 from queues.core.outcomes import FailureReason
 from queues.core.sources import Queue
-from queues.db import execute, fetch_all, fetch_value
+from queues.db import execute, fetch_all, fetch_value, uuid_array
 from queues.sql import WORK_TABLES
-from queues.store.arrays import uuid_array
 
 ADMISSION_BATCH_SIZE = 1000
 LANE_PAGE_SIZE = 1000

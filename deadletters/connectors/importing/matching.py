@@ -33,8 +33,7 @@ from deadletters.connectors.importing.sightings import Side, Sighting, Sightings
 from deadletters.connectors.receipts import IssuedToken
 from deadletters.models import RecoveryStatus
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
-from queues.db import fetch_all
-from queues.store.arrays import uuid_array
+from queues.db import fetch_all, uuid_array
 
 NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker.

@@ -29,8 +29,7 @@ from deadletters.core import wakeups
 from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RemoteSource
 from deadletters.subjects import erased, holds, scan
 from queues import hooks
-from queues.db import execute, fetch_all, fetch_value
-from queues.store.arrays import uuid_array
+from queues.db import execute, fetch_all, fetch_value, uuid_array
 
 SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."
 COPY_WARNING = "This task also has a letter from its broker's dead-letter queue. Recover only one of the two."
