@@ -143,8 +143,8 @@ def apply_subject_rules() -> bool:
 
 def apply_changes() -> bool:
     """Apply changed policies and holds, and send what operators have asked to retry. Return True if work remains."""
-    updated = apply.process_updates(seconds=conf().drain_seconds / 2)
-    return scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True).has_more or updated.has_more
+    has_updates = apply.process_updates(seconds=conf().drain_seconds / 2)
+    return scheduler.recover_due(seconds=conf().drain_seconds / 2, requested_only=True).has_more or has_updates
 
 
 def recover_due() -> bool:

@@ -13,7 +13,7 @@ from typing import Any, Literal
 from django.db.models import Q, QuerySet, TextField
 from django.db.models.functions import Cast, Left
 
-from deadletters.audit.log import ACCOUNT_ACTIONS
+from deadletters.audit.log import ACCOUNT_ACTIONS, DENIED
 from deadletters.core.permissions import AUDIT_ACCOUNTS
 from deadletters.filters import SOURCES, AuditFilter, CursorPage, NumberedCursor, parse_uuid
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
@@ -88,8 +88,10 @@ def get_page(filters: AuditFilter, *, user: Any, now: datetime) -> CursorPage[Au
     )
 
 
-def get_latest(actions: QuerySet[OperatorAction], limit: int, *, user: Any) -> Sequence[AuditEntry]:
-    """Return the newest `limit` entries of a queryset, with their targets."""
+def get_actions_by_others(since: datetime, limit: int, *, user: Any) -> Sequence[AuditEntry]:
+    """Return other users' newest entries with their targets, except denials and sign-ins."""
+    actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
+    actions = actions.exclude(action=DENIED).exclude(action__startswith="account_sign")
     return with_targets(_load_entries(_filter_visible(actions, user), user, None, limit))
 
 

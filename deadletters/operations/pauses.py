@@ -1,6 +1,5 @@
 """Pause and resume processing, and retry unreachable destinations. Each action is authorized and audited."""
 
-from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -13,19 +12,13 @@ from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused, field_error
+from deadletters.operations.queries.pauses import LANE_KINDS
 from queues import wakeups
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import SOURCES
 from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
 from queues.store import controls
 from queues.transports.routes import RESERVED_PREFIXES
-
-KINDS: Mapping[str, Sequence[str]] = {
-    Source.INBOX: (PauseKind.SOURCE, PauseKind.TYPE),
-    Source.OUTBOX: (PauseKind.SOURCE, PauseKind.DESTINATION),
-    Source.PERSPECTIVE: (PauseKind.SOURCE, PauseKind.TYPE),
-}
-"""The kinds of pause that each source supports. For perspectives, TYPE pauses one perspective."""
 
 MAX_LANE_LENGTH = 500
 MAX_REASON_LENGTH = 500
@@ -148,8 +141,9 @@ def check_pause(*, source: str | None, kind: str | None, value: str | None, unti
     """Raise ValidationError if a pause's scope or expiry time is invalid."""
     if source not in SOURCES:
         raise field_error("source", _("must be one of %(choices)s") % {"choices": ", ".join(SOURCES)})
-    if kind not in KINDS[source]:
-        raise field_error("kind", _("must be one of %(choices)s") % {"choices": ", ".join(KINDS[source])})
+    kinds = (PauseKind.SOURCE, LANE_KINDS[Source(source)])
+    if kind not in kinds:
+        raise field_error("kind", _("must be one of %(choices)s") % {"choices": ", ".join(kinds)})
     lane = (value or "").strip()
     if (kind == PauseKind.SOURCE) == bool(lane):
         raise field_error(

@@ -6,7 +6,6 @@ continue it.
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import timedelta
 from uuid import UUID
 
@@ -26,14 +25,6 @@ NEW_LETTER_WINDOW = timedelta(minutes=15)
 MAX_HELD_GROUPS = 1_000
 
 
-@dataclass(frozen=True, kw_only=True)
-class ScanResult:
-    """The number of letters checked, and whether the time ran out before the scan was complete."""
-
-    scanned: int
-    has_more: bool
-
-
 def enqueue_policy_update(scope: PolicyScope) -> None:
     """Create a job for a policy's open letters. Call this in the transaction that changes the policy."""
     PolicyUpdateJob.objects.create(**scope._asdict())
@@ -46,16 +37,14 @@ def enqueue_group_update(group_id: UUID) -> None:
     wakeups.wake_scheduler()
 
 
-def process_updates(*, seconds: float) -> ScanResult:
-    """Hold new letters in held groups, then work on the pending jobs, for about `seconds`."""
+def process_updates(*, seconds: float) -> bool:
+    """Hold new letters in held groups, then work on the pending jobs. Return True if `seconds` passed first."""
     deadline = time.monotonic() + seconds
-    scanned = 0
-    while count := _apply_to_unlocked(
+    while _apply_to_unlocked(
         queries.find_new_in_held_groups(within=NEW_LETTER_WINDOW, max_groups=MAX_HELD_GROUPS, limit=BATCH_ROWS)
     ):
-        scanned += count
         if time.monotonic() >= deadline:
-            return ScanResult(scanned=scanned, has_more=True)
+            return True
 
     # Group jobs come first, because a hold is more urgent than a new cooldown.
     jobs = PolicyUpdateJob.objects.select_for_update(skip_locked=True).order_by(
@@ -66,20 +55,18 @@ def process_updates(*, seconds: float) -> ScanResult:
         with transaction.atomic():
             job = jobs.exclude(pk__in=deferred).first()
             if job is None:
-                return ScanResult(scanned=scanned, has_more=False)
-            count, is_complete = _process_batch(job)
-        scanned += count
+                return False
+            is_complete = _process_batch(job)
         if not is_complete:
             deferred.add(job.pk)
         if time.monotonic() >= deadline:
-            return ScanResult(scanned=scanned, has_more=True)
+            return True
 
 
-def _process_batch(job: PolicyUpdateJob) -> tuple[int, bool]:
-    """Process a job's next batch. Return the number of letters checked, and False if some were locked."""
+def _process_batch(job: PolicyUpdateJob) -> bool:
+    """Process a job's next batch. Return False if some of its letters were locked."""
     if job.group_id and (stale := queries.find_stale_group_holds(job.group_id, BATCH_ROWS)):
-        count = _apply_to_unlocked(stale)
-        return count, count == len(stale)
+        return _apply_to_unlocked(stale) == len(stale)
 
     after = (job.cursor_at, job.cursor_id) if job.cursor_at and job.cursor_id else None
     if job.group_id:
@@ -88,13 +75,12 @@ def _process_batch(job: PolicyUpdateJob) -> tuple[int, bool]:
         batch = queries.scan_by_scope(PolicyScope.of(job), after=after, limit=BATCH_ROWS)
     if batch.cursor is None:
         job.delete()
-        return 0, True
-    count = _apply_to_unlocked(batch.ids)
-    if count < len(batch.ids):
-        return count, False  # The cursor stays, so the batch is repeated later.
+        return True
+    if _apply_to_unlocked(batch.ids) < len(batch.ids):
+        return False  # The cursor stays, so the batch is repeated later.
     job.cursor_at, job.cursor_id = batch.cursor
     job.save(update_fields=["cursor_at", "cursor_id"])
-    return count, True
+    return True
 
 
 @transaction.atomic

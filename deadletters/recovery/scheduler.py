@@ -33,7 +33,6 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
-from deadletters.policies.apply import ScanResult
 from deadletters.policies.decisions import Decision, apply_policies, decide
 from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
@@ -142,6 +141,14 @@ def get_status(now: datetime | None = None, source: str | None = None) -> Schedu
     rows = fetch_all(_RECENT_SCANS_SQL, [now - 2 * BREAKER_WINDOW, now, source, BREAKER_SCANS])
     scans = [Scan(started_at=start, letters=letters, recent=recent) for start, letters, recent in rows]
     return SchedulerStatus(source=source, until=suspended_until(scans, now=now), scans=scans)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScanResult:
+    """The number of letters checked, and whether the time ran out before the scan was complete."""
+
+    scanned: int
+    has_more: bool
 
 
 def recover_due(*, seconds: float, requested_only: bool = False) -> ScanResult:

@@ -11,8 +11,6 @@ from typing import Any
 
 from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 
-from deadletters.audit import queries
-from deadletters.audit.log import DENIED
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.filters import CursorPage, SubjectFilter
@@ -26,7 +24,6 @@ from deadletters.models import (
     FailureGroup,
     GroupState,
     Occurrence,
-    OperatorAction,
     RecoveryOutcome,
     RecoveryStatus,
     RunState,
@@ -168,13 +165,6 @@ def get_changes_since(since: datetime, source: str | None = None) -> dict[str, i
         regressed=Count("pk", filter=Q(state=GroupState.REGRESSED, state_at__gt=since)),
     )
     return {"letters": letters, **group_counts}
-
-
-def get_actions_by_others(since: datetime, user: Any) -> Sequence[queries.AuditEntry]:
-    """Return other users' audit entries since the previous visit, newest first."""
-    actions = OperatorAction.objects.filter(at__gte=since).exclude(actor_id=str(user.pk))
-    actions = actions.exclude(action=DENIED).exclude(action__startswith="account_sign")
-    return queries.get_latest(actions, LAST_ACTIONS, user=user)
 
 
 def get_top_subjects(source: str | None = None) -> Sequence[Any]:

@@ -37,11 +37,7 @@ MAX_QUERY = 2_000
 class SavedViewRow:
     """A saved view as shown to one user. If its query is no longer valid, `filters` is None and `error` explains."""
 
-    id: int
-    name: str
-    query: str
-    owner: str
-    is_shared: bool
+    saved: SavedView
     is_own: bool
     filters: LetterFilter | None
     error: str = ""
@@ -150,13 +146,4 @@ def _build_row(view: SavedView, user: Any) -> SavedViewRow:
         filters, error = _parse_query(view.query), ""
     except ValidationError as exc:
         filters, error = None, error_message(exc)
-    return SavedViewRow(
-        id=view.pk,
-        name=view.name,
-        query=view.query,
-        owner=view.owner,
-        is_shared=view.is_shared,
-        is_own=view.owner_id == str(user.pk),
-        filters=filters,
-        error=error,
-    )
+    return SavedViewRow(saved=view, is_own=view.owner_id == str(user.pk), filters=filters, error=error)

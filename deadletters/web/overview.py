@@ -10,6 +10,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_noop
 from django.views.decorators.http import require_safe
 
+from deadletters.audit.queries import get_actions_by_others
 from deadletters.core import permissions, visits
 from deadletters.core.sections import load_section
 from deadletters.groups.queries import trends
@@ -47,7 +48,7 @@ def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> 
     since = visits.get_previous_visit(request.session)
     if since is None:
         return {}
-    actions = () if source else queries.get_actions_by_others(since, request.user)
+    actions = () if source else get_actions_by_others(since, queries.LAST_ACTIONS, user=request.user)
     return {"since": since, "changes": queries.get_changes_since(since, source), "actions": actions}
 
 

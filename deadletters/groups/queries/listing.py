@@ -28,6 +28,13 @@ MAX_SUGGESTIONS = 50
 _INDEXED_SORTS = ("last_seen", "open")
 _TIME_SORTS = {"last_seen": "last_seen_at", "first_seen": "first_seen_at"}
 
+_RECENT_FAILURES = """
+SELECT fingerprint, version, occurrence_count AS n FROM (
+    SELECT fingerprint, version, source_table, occurrence_count FROM deadletters_group_hours WHERE hour >= %(since)s
+    UNION ALL
+    SELECT fingerprint, version, source_table, occurrence_count FROM deadletters_group_deltas WHERE minute >= %(since)s
+) failures
+"""
 # For each order: the count stored on the group, and a query for the amounts to add to it.
 _COUNT_SORTS = {
     "open": (
@@ -36,12 +43,7 @@ _COUNT_SORTS = {
              WHERE recovery_status = {RecoveryStatus.PENDING}""",  # noqa: S608 - built from constants
     ),
     "total": ("g.letters", "SELECT fingerprint, version, n FROM deadletters_group_deltas"),
-    "rate": (
-        "0::bigint",
-        """SELECT fingerprint, version, occurrence_count AS n FROM deadletters_group_hours WHERE hour >= %(since)s
-           UNION ALL
-           SELECT fingerprint, version, occurrence_count FROM deadletters_group_deltas WHERE minute >= %(since)s""",
-    ),
+    "rate": ("0::bigint", _RECENT_FAILURES),
 }
 
 # Groups without additions are selected separately, so that an index can return them in order.
@@ -69,11 +71,7 @@ _SOURCE_LETTERS = "SELECT fingerprint, version, n FROM deadletters_group_totals 
 _SOURCE_AMOUNTS = {
     "open": f"{_SOURCE_LETTERS} AND recovery_status = {RecoveryStatus.PENDING}",
     "total": _SOURCE_LETTERS,
-    "rate": """SELECT fingerprint, version, occurrence_count AS n FROM deadletters_group_hours
-                WHERE hour >= %(since)s AND source_table = %(source)s
-               UNION ALL
-               SELECT fingerprint, version, occurrence_count FROM deadletters_group_deltas
-                WHERE minute >= %(since)s AND source_table = %(source)s""",
+    "rate": f"{_RECENT_FAILURES} WHERE source_table = %(source)s",
 }
 _SUM_BY_GROUP = """
 LEFT JOIN (SELECT f.group_id, sum(a.n)::bigint AS n

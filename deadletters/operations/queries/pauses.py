@@ -11,11 +11,12 @@ from queues.models import PauseKind, Source, SourcePause
 LANE_FIELDS = {Source.INBOX: "message_type", Source.OUTBOX: "destination", Source.PERSPECTIVE: "perspective_name"}
 """The field that holds each source's lane: the message type, destination or perspective."""
 
-_LANE_KINDS = {
+LANE_KINDS = {
     Source.INBOX: PauseKind.TYPE,
     Source.OUTBOX: PauseKind.DESTINATION,
     Source.PERSPECTIVE: PauseKind.TYPE,
 }
+"""The kind of pause for a lane of each source. For perspectives, TYPE pauses one perspective."""
 MAX_LISTED = 50
 COUNT_CAP = 1_000
 
@@ -38,14 +39,14 @@ def is_paused(source: str, now: datetime) -> Q:
     """Return a condition that matches the source's paused messages."""
     active = get_active(now).filter(source=source)
     column = LANE_FIELDS[Source(source)]
-    lane_pauses = active.filter(kind=_LANE_KINDS[Source(source)], value=OuterRef(column))
+    lane_pauses = active.filter(kind=LANE_KINDS[Source(source)], value=OuterRef(column))
     return Q(Exists(active.filter(kind=PauseKind.SOURCE))) | Q(Exists(lane_pauses))
 
 
 def get_for_lanes(source: str, lanes: Set[str], now: datetime) -> tuple[SourcePause | None, Mapping[str, SourcePause]]:
     """Return the pause of the whole source, if any, and the given lanes' pauses by lane."""
     active = get_active(now).filter(source=source)
-    is_lane_pause = Q(kind=_LANE_KINDS[Source(source)], value__in=lanes)
+    is_lane_pause = Q(kind=LANE_KINDS[Source(source)], value__in=lanes)
     by_key = {(pause.kind, pause.value): pause for pause in active.filter(Q(kind=PauseKind.SOURCE) | is_lane_pause)}
     source_pause = by_key.pop((PauseKind.SOURCE, ""), None)
     return source_pause, {value: pause for (_, value), pause in by_key.items()}

@@ -171,7 +171,7 @@ class Postgres:
     def _is_ready(self) -> bool:
         """Return True if the server is accepting connections, even if it rejects the password."""
         try:
-            psycopg.connect(self._superuser_conninfo("postgres"), connect_timeout=5).close()
+            psycopg.connect(self._superuser_conninfo(), connect_timeout=5).close()
         except psycopg.OperationalError as exc:
             return "password authentication failed" in str(exc)
         return True
@@ -182,17 +182,15 @@ class Postgres:
             psycopg.connect(database_url(self.paths.data), connect_timeout=5).close()
             return
         try:
-            with psycopg.connect(
-                self._superuser_conninfo("postgres"), autocommit=True, connect_timeout=5
-            ) as connection:
+            with psycopg.connect(self._superuser_conninfo(), autocommit=True, connect_timeout=5) as connection:
                 _create_role_and_database(connection, database_password(self.paths.data))
         except psycopg.Error as exc:
             self.stop()
             raise StartupError(f"The embedded PostgreSQL cannot be set up: {str(exc).splitlines()[0]}.") from exc
 
-    def _superuser_conninfo(self, database: str) -> str:
+    def _superuser_conninfo(self) -> str:
         host, password = str(self.paths.sockets), self._superuser_password()
-        return make_conninfo(host=host, user=SUPERUSER, password=password, dbname=database)
+        return make_conninfo(host=host, user=SUPERUSER, password=password, dbname="postgres")
 
     def _superuser_password(self) -> str:
         return get_or_create_secret(self.paths.data / "superuser-password", secrets.token_hex)

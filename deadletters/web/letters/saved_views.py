@@ -5,6 +5,7 @@ from typing import Any
 from django import forms
 from django.contrib import messages
 from django.core.exceptions import ValidationError
+from django.forms import model_to_dict
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.utils.translation import gettext_lazy as _
@@ -63,7 +64,7 @@ def get_views_context(request: HttpRequest, filters: LetterFilter) -> dict[str, 
 def detail(request: HttpRequest, view_id: int) -> HttpResponse:
     """Show a saved view. Its owner can edit it here, even if its filter is no longer valid."""
     view = _get_view(request, view_id)
-    form = SavedViewForm(request, initial={"name": view.name, "query": view.query, "is_shared": view.is_shared})
+    form = SavedViewForm(request, initial=model_to_dict(view.saved))
     return _render_form(request, form, view)
 
 
@@ -89,7 +90,7 @@ def update(request: HttpRequest, view_id: int) -> HttpResponse:
     try:
         if "delete" in request.POST:
             saved_views.delete_view(view_id=view_id, user=request.user)
-            messages.success(request, _("Deleted the view “%(name)s”.") % {"name": view.name})
+            messages.success(request, _("Deleted the view “%(name)s”.") % {"name": view.saved.name})
             return redirect(get_list_url(view.filters or LetterFilter()))
         if form.is_valid():
             view = saved_views.update_view(view_id=view_id, user=request.user, **form.cleaned_data)
@@ -109,7 +110,7 @@ def _get_view(request: HttpRequest, view_id: int) -> SavedViewRow:
 
 
 def _redirect_after_save(request: HttpRequest, view: SavedViewRow) -> HttpResponse:
-    messages.success(request, _("Saved the view “%(name)s”.") % {"name": view.name})
+    messages.success(request, _("Saved the view “%(name)s”.") % {"name": view.saved.name})
     return redirect(get_list_url(view.filters or LetterFilter()))
 
 
