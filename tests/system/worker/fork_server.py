@@ -4,6 +4,7 @@ Each line of input is a JSON object with `argv`, `environment` and the path of a
 
 - TEST_DIR: the directory of the test.
 - TEST_QUEUES: a JSON object that overrides keys of the QUEUES setting.
+- TEST_RECEIVE_BATCH: overrides `tuning.RECEIVE_BATCH`.
 - TEST_KILL_AT: see `shop.kill_points`.
 - TEST_CLOCK_AHEAD_SECONDS: advances the process's clock, but not the database's.
 """
@@ -25,6 +26,7 @@ from django.core.management import call_command
 from django.db import connections
 from django.test import override_settings
 
+from queues.core import tuning
 from tests.system.worker.shop import kill_points
 
 
@@ -64,6 +66,7 @@ def run_command(request: dict[str, Any]) -> NoReturn:
     try:
         overrides = {"JOURNAL_DIR": Path(os.environ["TEST_DIR"], "journal"), **json.loads(os.environ["TEST_QUEUES"])}
         override_settings(QUEUES=settings.QUEUES | overrides).enable()
+        tuning.RECEIVE_BATCH = int(os.environ.get("TEST_RECEIVE_BATCH", tuning.RECEIVE_BATCH))
         if seconds := os.environ.get("TEST_CLOCK_AHEAD_SECONDS"):
             time_machine.travel(datetime.now(UTC) + timedelta(seconds=float(seconds))).start()
         kill_points.install()

@@ -4,7 +4,6 @@ import json
 import os
 from pathlib import Path
 
-from queues.core import tuning
 from tests import settings as base
 from tests.settings import *  # noqa: F403
 
@@ -17,6 +16,5 @@ QUEUES = {
     "ROUTES": {"here": "inbox"},
     **json.loads(os.environ.get("TEST_QUEUES", "{}")),
 }
-tuning.RECEIVE_BATCH = int(os.environ.get("TEST_RECEIVE_BATCH", tuning.RECEIVE_BATCH))
 if "TEST_CONNECTORS" in os.environ:
     DEADLETTERS = {**base.DEADLETTERS, "CONNECTORS": json.loads(os.environ["TEST_CONNECTORS"])}

@@ -207,10 +207,10 @@ def test_broker_crash_loses_no_messages(route):
 
 @pytest.mark.slow
 def test_receiver_crashes_lose_no_messages(route):
-    sent_ids = route.publish(300)
-    assert route.start_publisher("--until-empty").wait() == 0, route.shop.log()
-
+    sent_ids = set()
     for _ in range(4):
+        sent_ids |= route.publish(150)  # The previous receiver may have emptied the queue before it was killed.
+        assert route.start_publisher("--until-empty").wait() == 0, route.shop.log()
         before = len(get_inbox_ids())
         receiver = route.start_receiver()
         eventually(lambda before=before: len(get_inbox_ids()) > before, "messages arrive")
