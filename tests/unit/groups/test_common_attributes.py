@@ -106,14 +106,14 @@ def test_content_outranks_a_build_that_differs_as_much():
 
 
 def test_missing_field_is_a_finding_within_one_type():
-    sample, baseline = [read_attributes("{}", "{}")] * 20, [extract_attributes('{"a": {"b": 1}}', "{}")] * 20
+    sample, baseline = [read_attributes("{}", "{}")] * 20, [read_attributes('{"a": {"b": 1}}', "{}")] * 20
 
     assert compare(sample, baseline, is_same_type=True)[0][0].attribute == "!payload.a"
     assert compare(sample, baseline, is_same_type=False) == ([], [])
 
 
 def test_field_that_other_types_lack_is_shared_but_not_a_finding():
-    sample, baseline = [read_attributes('{"a": 1}', "{}")] * 20, [extract_attributes('{"b": 1}', "{}")] * 20
+    sample, baseline = [read_attributes('{"a": 1}', "{}")] * 20, [read_attributes('{"b": 1}', "{}")] * 20
 
     findings, shared = compare(sample, baseline, is_same_type=False)
 
