@@ -30,10 +30,10 @@ _STRUCTURAL_KEYS = ("args", "kwargs", "task", "__type__", "__value__", "hex")
 """The keys that `read_document` itself needs."""
 
 
-class _Functions(functions.Functions):
+class _Functions(functions.Functions):  # type: ignore[misc]
     """JMESPath's functions, with a limit on join(), whose result can grow with the square of a message's size."""
 
-    @functions.signature({"types": ["string"]}, {"types": ["array-string"]})
+    @functions.signature({"types": ["string"]}, {"types": ["array-string"]})  # type: ignore[untyped-decorator]
     def _func_join(self, separator: str, parts: list[str]) -> str | None:
         return separator.join(parts) if len(separator) * len(parts) <= MAX_JOINED_LENGTH else None
 

@@ -13,7 +13,7 @@ from django.db import connection
 
 from deadletters import tasks
 from deadletters.letters import search
-from deadletters.models import DeadLetter, DeadLetterSubject, SubjectRule
+from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus, SubjectRule
 from deadletters.subjects import scan
 from deadletters.subjects.rules import load_rules
 from queues.tasks import tick
@@ -39,6 +39,8 @@ def subject_backfill(bench: Bench) -> None:
     """A backfill by an otherwise idle worker, from its first tick, against the same scan in a plain loop."""
     call_command("flush", interactive=False, verbosity=0)
     seed_letters(count=max(bench.size(50_000), 1_000), groups=100)
+    DeadLetter.objects.update(recovery_status=RecoveryStatus.HELD)  # The worker has nothing to recover or deliver.
+    execute("TRUNCATE wh_inbox, wh_outbox, wh_perspective_events, wh_streams, wh_arrivals CASCADE")
     fill_views()
 
     def measure(backfill: Callable[[], object]) -> Sample:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Any
 from uuid import UUID
 
 from django.db.models import F
@@ -47,7 +48,12 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
     columns = (type_field, "envelope_bytes", select_payload(F("event_data")), select_json(F("metadata")), PARAMETERS)
     body = bodies.values_list(*columns).first() or ("", None, None, "{}", "")
     message_type, size, payload, metadata, parameters = body
-    context = {"source": source, "message_type": message_type, "metadata": metadata, "parameters": parameters}
+    context: dict[str, Any] = {
+        "source": source,
+        "message_type": message_type,
+        "metadata": metadata,
+        "parameters": parameters,
+    }
     return MessageDetail(
         message=message,
         error=row.full_error,
