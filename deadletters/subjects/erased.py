@@ -50,7 +50,7 @@ def is_verifiable(erasure: Erasure) -> bool:
 
 
 def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Erasure]:
-    """Return the erasures of subjects that began after their letter last failed, by letter id and subject.
+    """Map (letter id, subject) to an erasure of that subject which started after the letter last failed.
 
     An erasure that is not `is_verifiable` matches every subject.
     """
@@ -63,10 +63,12 @@ def find_erasures(findings: Sequence[Finding]) -> dict[tuple[UUID, Subject], Era
     matching = list(later.filter(digest__in=[digest for group in digests.values() for digest in group]))
     result: dict[tuple[UUID, Subject], Erasure] = {}
     for finding in findings:
+        # Some sources, such as RabbitMQ, round down to whole seconds. A later failure must not pass for an earlier one.
+        failed_at = finding.failed_at.replace(microsecond=finding.failed_at.microsecond or 999_999)
         for subject in finding.subjects:
             for erasure in [*unverifiable, *(each for each in matching if each.digest in digests[subject])]:
                 is_in_scope = erasure.sources is None or finding.source in erasure.sources
-                if is_in_scope and finding.failed_at <= erasure.started_at:
+                if is_in_scope and failed_at <= erasure.started_at:
                     result[finding.letter_id, subject] = erasure
     return result
 
@@ -81,4 +83,4 @@ def find_erased_letters(letter_ids: Sequence[UUID]) -> dict[UUID, Erasure]:
     for link in DeadLetterSubject.objects.filter(dead_letter__in=findings):
         findings[link.dead_letter_id].subjects.append(Subject(link.type, link.id))
     erasures = sorted(find_erasures(list(findings.values())).items(), key=lambda item: is_verifiable(item[1]))
-    return {letter_id: erasure for (letter_id, _subject), erasure in erasures}  # A verifiable erasure comes last.
+    return {letter_id: erasure for (letter_id, _subject), erasure in erasures}  # A verifiable erasure wins.

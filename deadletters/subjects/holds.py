@@ -1,4 +1,4 @@
-"""Delete letters without passing a legal hold. `sql/purge.sql` decides which letters are held, or may be."""
+"""Delete letters, except those that a legal hold covers or may cover. `sql/purge.sql` decides which those are."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -38,18 +38,19 @@ def purge_unless_held(letter_ids: Sequence[UUID], *, unblock_streams: bool = Fal
 
 
 def purge_erased(letter_ids: Sequence[UUID]) -> None:
-    """Delete those of the letters just imported that failed before one of their subjects was erased.
+    """Delete the newly imported letters that failed before one of their subjects was erased.
 
     The caller has called `lock_erasures`. A letter stays if it is held, or if the key of the erasure is missing.
     """
     erasures = {pk: each for pk, each in erased.find_erased_letters(letter_ids).items() if erased.is_verifiable(each)}
     if not erasures:
         return
-    occurrences = Occurrence.objects.filter(dead_letter__in=erasures).order_by("number")
+    occurrences = Occurrence.objects.filter(dead_letter__in=erasures)
     hook_id = Func("dead_letter_id", "number", function="deadletters_hook_id", output_field=UUIDField())
-    hook_ids = dict(occurrences.values_list("dead_letter_id", hook_id))
+    hooks = list(occurrences.values_list("dead_letter_id", hook_id))
     purged = [pk for pk, outcome in purge_unless_held(list(erasures)).items() if outcome == "purged"]
-    InboxMessage.objects.filter(pk__in=[hook_ids[pk] for pk in purged]).delete()  # They quote the failures.
+    # Hook messages quote the failures.
+    InboxMessage.objects.filter(pk__in=[message_id for pk, message_id in hooks if pk in purged]).delete()
     entries = ({"dead_letter_id": pk, "after": {"erasure": erasures[pk].pk}} for pk in purged)
     log.record_many(entries, actor=log.Actor(name="erasure"), action="purge")
 

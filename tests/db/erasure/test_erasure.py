@@ -471,6 +471,28 @@ def test_late_report_is_kept_unless_the_erasure_would_have_deleted_it(lead, sett
     assert DeadLetter.objects.exists()
 
 
+def test_new_failure_is_kept_although_its_source_rounds_the_time_down(lead, settings):
+    memory = configure_memory_connector(settings, SUBJECT_RULES=[{"subject": "order", "id": "body.order_id"}])
+    erase(lead, "42", "order")
+    same_second = Erasure.objects.get().started_at.replace(microsecond=0)
+    times = [same_second - timedelta(seconds=1), same_second]
+
+    store_messages(memory, [build_message(identity=str(time), failed_at=time) for time in times])
+
+    assert list(DeadLetter.objects.values_list("dead_lettered_at", "subjects__id")) == [(same_second, "42")]
+
+
+def test_late_reports_of_one_message_leave_no_hook_messages(lead, settings):
+    failure = Failure(message=NAME, subjects=(Subject("customer", EMAIL),))
+    late = [build_message(identity="same", failure_id=n, failed_at=timezone.now(), failure=failure) for n in "12"]
+    DeadLetterSubscription.objects.create(message_type=late[0].type)
+    erase(lead)
+
+    store_messages(configure_memory_connector(settings), late)
+
+    assert find_in_database(EMAIL, NAME) == set()
+
+
 def test_report_does_not_confirm_a_guess_at_a_masked_value():
     user, secret = create_purger(), f"s3{uuid4().hex[:10]}"
     create_letter(payload=json.dumps({"password": secret}), subjects=[("api_key", secret)])
