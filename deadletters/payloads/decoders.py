@@ -48,6 +48,10 @@ _MSGPACK_ARRAYS = {*range(0x90, 0xA0), 0xDC, 0xDD}
 _MSGPACK_MAPS = {*range(0x80, 0x90), 0xDE, 0xDF}
 
 
+class DecoderError(PayloadUnreadable):
+    """A configured decoder has raised an exception."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class EncodedBody:
     """The argument of a decoder.
@@ -261,7 +265,7 @@ def _run_decoder(path: str, body: EncodedBody) -> object:
         with transaction.atomic() if connection.in_atomic_block else nullcontext():
             value = import_string(path)(body)
     except (Exception, SystemExit) as error:
-        raise PayloadUnreadable(f"The decoder {path} raised {class_name(error)}.") from None
+        raise DecoderError(f"The decoder {path} raised {class_name(error)}.") from None
     if not issubclass(type(value), dict | list | tuple | str):
         raise PayloadUnreadable(f"The decoder {path} returned {class_name(value)}, not a dict, list or str.")
     return value

@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from deadletters.common.json_view import LIMIT_NOTICE
-from deadletters.payloads.decoders import decode_body
+from deadletters.payloads.decoders import DecoderError, decode_body
 from queues.core.exceptions import PayloadUnreadable
 from queues.masking.documents import MaskedJSON, mask_json
 
@@ -35,7 +35,7 @@ def mask_payload(
     try:
         text = decode_body(data, source=source, message_type=message_type, metadata=metadata, worker_view=worker_view)
     except PayloadUnreadable as error:
-        return MaskedJSON(None, error.reason)
+        return MaskedJSON(None, error.reason, has_decoder_error=isinstance(error, DecoderError))
     document = replace(mask_json(text, parameters=parameters), is_decoded=True)
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
         return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")

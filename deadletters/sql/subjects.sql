@@ -89,7 +89,7 @@ $$;
 -- p_letters: {letter id: {reset_at, version, kept_types, subjects}}, where
 --     reset_at is that of the search entry before the letter was read. A letter that has changed since is skipped.
 --     version is the new subjects_version.
---     kept_types are exempt from the removal of subjects that rules have found before, but not now.
+--     kept_types are the types whose subjects stay even if the rules no longer find them.
 --     subjects is an array of {type, id, is_erased}. An erased subject is not added.
 -- Returns the number of letters that were not skipped.
 -- Locks: the letters and their search entries. It skips a locked letter instead of waiting.

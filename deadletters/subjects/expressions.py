@@ -6,7 +6,7 @@ Expressions see only the masked view, without its masked parts, so no function c
 import re
 from collections.abc import Mapping, Set
 from contextlib import suppress
-from decimal import Decimal
+from decimal import MAX_PREC, Context, Decimal
 from functools import lru_cache
 from typing import Any
 from uuid import UUID
@@ -17,13 +17,14 @@ from jmespath import functions
 from deadletters.common.calls import name_arguments
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject
 from deadletters.common.text import excerpt
-from deadletters.models import DeadLetter, SubjectRule
-from deadletters.payloads.letters import mask_letter
+from deadletters.models import SubjectRule
+from deadletters.payloads.letters import MaskedLetter
 from queues.core.json_text import RawJSON
 from queues.masking.text import MASK, mask_subject
 
 MAX_JOINED_LENGTH = 10_000
 
+_DECIMALS = Context(prec=MAX_PREC, Emax=308)  # to_number() would take minutes to expand 1e9999999.
 _NAME = r'(?:\w++|"[\w.-]++")'
 _PATH = re.compile(rf"{_NAME}(?:(?:\.| *\|\| *){_NAME}|\[[\d*-]*\])*")
 _STRUCTURAL_KEYS = ("args", "kwargs", "task", "__type__", "__value__", "hex")
@@ -49,9 +50,8 @@ def list_keys(*expressions: str) -> Set[str] | None:
     return {*_STRUCTURAL_KEYS, *(name.strip('"') for name in re.findall(_NAME, " ".join(expressions)))}
 
 
-def read_document(letter: DeadLetter, keys: Set[str] | None = None) -> dict[str, Any]:
-    """Return what expressions see of a letter that was loaded through `with_contents`. See also `list_keys`."""
-    view = mask_letter(letter, keys)
+def read_document(view: MaskedLetter, keys: Set[str] | None = None) -> dict[str, Any]:
+    """Return the document that expressions search. `keys` is the result of `list_keys`."""
     payload = _drop_masked(view.payload.value)
     document = {"arguments": _unwrap(name_arguments(payload, view.parameters))}
     match payload:
@@ -68,7 +68,7 @@ def evaluate(rule: SubjectRule, document: Mapping[str, Any]) -> list[Subject]:
     """Return the subjects that a rule finds in the result of `read_document`."""
     try:
         result = jmespath.search(rule.expression, document, _OPTIONS)
-    except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. It will never find more.
+    except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. A retry would not help.
         return []
     values = result[: DEFAULT_LIMITS.subjects] if isinstance(result, list) else [result]
     ids = [excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value)]
@@ -88,7 +88,7 @@ def _drop_masked(value: Any) -> Any:
             return None
         case RawJSON():
             try:
-                return int(value.text) if value.text.lstrip("-").isdigit() else Decimal(value.text)
+                return int(value.text) if value.text.lstrip("-").isdigit() else _DECIMALS.create_decimal(value.text)
             except (ValueError, ArithmeticError):
                 return None
         case dict():

@@ -12,7 +12,7 @@ from uuid import UUID
 from deadletters.models import DeadLetter, SubjectRule
 from deadletters.models.subjects import MAX_EXPRESSION_LENGTH
 from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
-from deadletters.payloads.letters import read_letters
+from deadletters.payloads.letters import mask_letter, read_letters
 from deadletters.subjects import erased
 from deadletters.subjects.expressions import is_id, read_document
 from deadletters.subjects.finding import find_subjects
@@ -93,7 +93,7 @@ def _read_documents(letter_ids: list[UUID]) -> Iterator[tuple[DeadLetter, dict[s
     deadline = time.monotonic() + SAMPLE_SECONDS
     for _letter_id, letter in read_letters(letter_ids):
         if not isinstance(letter, Exception):
-            yield letter, read_document(letter)
+            yield letter, read_document(mask_letter(letter))
         if time.monotonic() >= deadline:
             return
 

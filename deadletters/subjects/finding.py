@@ -14,7 +14,7 @@ from uuid import UUID
 from deadletters.common.failures.failure import Subject
 from deadletters.models import DeadLetterPayload, SubjectRule
 from deadletters.models.subjects import estimate_growth
-from deadletters.payloads.letters import LETTER_PAYLOAD, read_letters, select_payload
+from deadletters.payloads.letters import LETTER_PAYLOAD, mask_letter, read_letters, select_payload
 from deadletters.subjects import expressions
 from queues.db import fetch_all, uuid_array
 from queues.logs import get_logger
@@ -32,9 +32,9 @@ class Finding:
     """A letter, and the subjects that were found in it.
 
     Attributes:
-        precedes_erasure: Some subject has been erased since it failed.
-        reset_at: That of its search entry, which shows whether the letter changes afterwards.
-        rules: Those that match its source and type.
+        precedes_erasure: Some subject has been erased since the letter last failed.
+        reset_at: When the letter's search entry was last reset. A finding is not saved after another reset.
+        rules: The rules that match the letter's source and type.
         problem: Why subjects may be missing, or "".
     """
 
@@ -54,7 +54,7 @@ class Finding:
 def find_subjects(
     letter_ids: Sequence[UUID], rules: Sequence[SubjectRule], *, seconds: float = math.inf, max_cost: int = MAX_COST
 ) -> list[Finding]:
-    """Return findings for the letters that exist: for at least one, and for more until `seconds` have passed."""
+    """Return a finding for each letter that exists. Stop after `seconds`, but not before the first letter."""
 
     @cache
     def match_rules(source: str, message_type: str) -> list[SubjectRule]:
@@ -98,7 +98,7 @@ def find_subjects(
 
 
 def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
-    """Yield the letter with each of its payloads. It still stores those from before an edit, so their subjects stay."""
+    """Yield the letter once for each version of its payload, so that an edit removes no subjects."""
     yield letter
     for number in range(1, finding.edited_version or 1):
         versions = DeadLetterPayload.objects.filter(dead_letter=finding.letter_id, version=number)
@@ -110,6 +110,7 @@ def _iter_versions(letter: Any, finding: Finding) -> Iterator[Any]:
 def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
     size = len(letter.worker_view or letter.payload_start) + len(letter.metadata_start)
     keys = expressions.list_keys(*(rule.expression for rule in finding.rules))
+    view = mask_letter(letter, keys)
     document = None
     for rule in finding.rules:
         if size * estimate_growth(rule.expression) > max_cost:
@@ -117,7 +118,10 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
             continue
         try:
             if document is None:
-                document = expressions.read_document(letter, keys)
-            finding.subjects += expressions.evaluate(rule, document)
+                document = expressions.read_document(view, keys)
+            if subjects := expressions.evaluate(rule, document):
+                finding.subjects += subjects
+            elif view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
+                finding.problem = "payload not fully read"
         except Exception as error:  # Its message could quote the letter.
             finding.problem = type(error).__name__

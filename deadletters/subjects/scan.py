@@ -1,7 +1,7 @@
 """Give letters the subjects that the rules find: on arrival, and in a scan of the letters that they have not seen.
 
 Each letter records the version of the rules that saw it (see `sql/subjects.sql`), so the scan has no state of its own.
-It covers changed rules, letters that SQL has moved, and those for which an arrival had no time.
+It covers changed rules, letters that SQL has moved, and letters on which the rules were slow or failed on arrival.
 """
 
 import json
@@ -10,7 +10,7 @@ import time
 from collections.abc import Sequence
 from uuid import UUID
 
-from django.db import transaction
+from django.db import DatabaseError, transaction
 from django.db.models import BooleanField, Q
 from django.db.models.expressions import RawSQL
 
@@ -20,13 +20,17 @@ from deadletters.subjects import erased
 from deadletters.subjects.finding import Finding, find_subjects
 from deadletters.subjects.rules import describe_settings, load_rules, record_settings
 from queues.db import fetch_all
+from queues.drainer.database import is_connection_error
+from queues.logs import get_logger
+
+log = get_logger(__name__)
 
 BATCH_SIZE = 200
 ARRIVAL_SECONDS = 1
 ARRIVAL_COST = 1024 * 1024
 """See `finding.MAX_COST`."""
 FAILED = "!"
-"""Follows the version of rules that have failed on a letter. It sorts before any character of a version."""
+"""Appended to the version if the rules have failed on a letter. It sorts before any character of a version."""
 
 # Reads only the two ends of an index.
 _IS_NEEDED = """
@@ -38,11 +42,18 @@ NOT EXISTS (
 
 
 def apply_on_arrival(letter_ids: Sequence[UUID]) -> None:
-    """Add subjects to letters that this transaction has created or changed. Slow work is left to the scan."""
+    """Add subjects to letters that this transaction has created or changed. The scan redoes slow or failed work."""
     rules, version = load_rules()
-    if rules:
-        findings = find_subjects(letter_ids, rules, seconds=ARRIVAL_SECONDS, max_cost=ARRIVAL_COST)
-        save_findings(findings, version, is_arrival=True)
+    if not rules:
+        return
+    try:
+        with transaction.atomic():
+            findings = find_subjects(letter_ids, rules, seconds=ARRIVAL_SECONDS, max_cost=ARRIVAL_COST)
+            save_findings(findings, version, is_arrival=True)
+    except DatabaseError as error:
+        if is_connection_error(error):
+            raise
+        log.warning("subject_rules_failed", error=type(error).__name__)
 
 
 def continue_scan(seconds: float = 60) -> bool:
@@ -53,15 +64,15 @@ def continue_scan(seconds: float = 60) -> bool:
         rules, version = load_rules()
         letter_ids = list_unseen(version, BATCH_SIZE)
         findings = find_subjects(letter_ids, rules, seconds=deadline - time.monotonic())
-        if not findings:  # Any entries belong to letters that were truncated.
+        if not findings:  # Any unseen entries were left behind by a TRUNCATE of the letters.
             existing = DeadLetter.objects.filter(pk__in=letter_ids).values("pk")
             LetterSearchEntry.objects.filter(pk__in=letter_ids).exclude(pk__in=existing).delete()
             return False
         with transaction.atomic():
             erased.lock_erasures(is_shared=True)
-            if not save_findings(findings, version):  # They are locked.
+            if not save_findings(findings, version):  # Every letter is locked or has changed.
                 return False
-        fetch_all("SELECT deadletters_roll_up_subjects(%s)", [10 * BATCH_SIZE])  # The counts follow the progress.
+        fetch_all("SELECT deadletters_roll_up_subjects(%s)", [10 * BATCH_SIZE])  # Keep the subject counts current.
         if time.monotonic() >= deadline:
             return True
 
@@ -102,7 +113,8 @@ def save_findings(findings: Sequence[Finding], version: str, *, is_arrival: bool
 def _list_kept_types(finding: Finding, *, is_arrival: bool) -> list[str]:
     """Return the types of subjects that stay although the rules have not found them again.
 
-    A further failure removes none. It can replace the headers, so a scan cannot find their subjects again either.
+    Subjects stay if a rule has failed, or if the letter has just failed again. A new failure can replace the headers
+    and properties, so the subjects that came from those also stay in later scans.
     """
     return [
         rule.subject_type

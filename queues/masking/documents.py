@@ -85,11 +85,13 @@ class MaskedJSON:
         value: The result of `mask`, or None if nothing can be shown.
         hidden_reason: A sentence that says why all or part of the document was not examined and is hidden, or "".
         is_decoded: The document is a decoder's view of bytes that are not JSON.
+        has_decoder_error: A configured decoder has raised an exception. It may succeed later.
     """
 
     value: Any
     hidden_reason: str = ""
     is_decoded: bool = False
+    has_decoder_error: bool = False
 
     @cached_property
     def text(self) -> str:

@@ -21,7 +21,7 @@ from deadletters.core.labels import display_name, source_label
 from deadletters.core.rights import get_allowed_sources
 from deadletters.models import DeadLetter, SubjectRule
 from deadletters.models.subjects import MAX_PATTERN_LENGTH, MAX_TYPE_LENGTH
-from deadletters.payloads.letters import with_contents
+from deadletters.payloads.letters import mask_letter, with_contents
 from deadletters.subjects import fields as subject_fields
 from deadletters.subjects import rules as subject_rules
 from deadletters.subjects.expressions import read_document
@@ -47,7 +47,7 @@ class SubjectRuleForm(ActionForm):
 
     def __init__(self, data: Any, *, letter: DeadLetter, user: Any) -> None:
         super().__init__(data)
-        self.values = subject_fields.list_fields(read_document(letter))
+        self.values = subject_fields.list_fields(read_document(mask_letter(letter)))
         self.scopes: dict[str, dict[str, str]] = {}
         source, name = letter.source_table, letter.message_type
         labels: dict[str, Any] = {}

@@ -13,7 +13,7 @@ from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.letters.store import move_manually
 from deadletters.models import DeadLetter, DeadLetterSubject, LegalHold, LetterSearchEntry, RecoveryStatus, SubjectRule
-from deadletters.payloads.letters import with_contents
+from deadletters.payloads.letters import mask_letter, with_contents
 from deadletters.subjects import expressions, scan
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.queries import count_by_subject, get_subject_key
@@ -219,6 +219,67 @@ def test_failing_rule_stops_neither_the_letter_nor_other_rules_nor_the_scan(sett
     assert purge_with_sql(letter) == "purged"
 
 
+@pytest.mark.parametrize("route", ["drainer", "import"])
+def test_database_error_in_the_rules_leaves_the_letter_to_the_scan(handlers, settings, sql, route):
+    create_rule()
+    sql("ALTER TABLE deadletters_subjects ADD CONSTRAINT broken CHECK (false)")
+    if route == "drainer":
+        handles("test.Order", max_attempts=1)(lambda message: int("x"))
+        send("test.Order", {"order_id": 42})
+        drain()
+    else:
+        configure_memory_connector(settings).add()
+
+    assert "ValueError" in DeadLetter.objects.get().error_text
+    sql("ALTER TABLE deadletters_subjects DROP CONSTRAINT broken")
+    scan.continue_scan()
+    assert list_ids() == ["42"]
+
+
+def decode_order(body):
+    return {"order_id": int(body.data.removeprefix(b"order "))}
+
+
+def test_failing_decoder_neither_passes_a_hold_nor_removes_subjects(settings, lead, monkeypatch):
+    memory = configure_memory_connector(settings, DECODERS=[{"source": "*", "decoder": f"{__name__}.decode_order"}])
+    create_rule()
+    hold()
+    other = memory.add(body=b"order 7")
+    with monkeypatch.context() as outage:
+        outage.setattr(f"{__name__}.decode_order", lambda body: 1 / 0)
+        held = memory.add(body=b"order 42")
+        create_rule("body.other")
+        scan.continue_scan()
+        result = services.purge_letters(user=lead, dead_letter_ids=[held.pk], reason="x")
+        assert (result.purged, list_ids()) == (0, ["7"])
+
+    services.purge_letters(user=lead, dead_letter_ids=[held.pk, other.pk], reason="x")
+    assert list(DeadLetter.objects.all()) == [held]
+
+
+def test_hold_keeps_a_letter_whose_subject_may_be_in_the_unread_part(settings, monkeypatch):
+    monkeypatch.setattr("queues.masking.documents.MAX_VALUES", 50)
+    memory = configure_memory_connector(settings)
+    create_rule()
+    hold()
+    record_settings()
+    lines = list(range(100))
+    bodies = [json.dumps({"lines": lines, "order_id": 42}), json.dumps({"order_id": 7, "lines": lines}), "not JSON"]
+    letters = [memory.add(body=body.encode()) for body in bodies]
+
+    scan.continue_scan()
+
+    assert list(map(purge_with_sql, letters)) == ["rules_pending", "purged", "purged"]
+
+
+def test_rules_do_not_expand_a_huge_exponent(settings):
+    create_rule("body[].to_number(@)")
+
+    configure_memory_connector(settings).add(body=b"[1e3, 1e5000]")
+
+    assert list_ids() == ["1000"]
+
+
 @pytest.mark.parametrize(("limit", "at_once"), [("ARRIVAL_SECONDS", 1), ("ARRIVAL_COST", 0)])
 def test_arrival_leaves_slow_work_to_the_scan(settings, monkeypatch, limit, at_once):
     monkeypatch.setattr(scan, limit, 0)
@@ -274,7 +335,8 @@ def test_path_finds_the_same_in_the_members_that_it_names_as_in_the_whole_letter
     for expression, ids in expected.items():
         for keys in (None, expressions.list_keys(expression)):
             rule = SubjectRule(subject_type="order", expression=expression)
-            assert [each.id for each in expressions.evaluate(rule, expressions.read_document(letter, keys))] == ids
+            document = expressions.read_document(mask_letter(letter, keys), keys)
+            assert [each.id for each in expressions.evaluate(rule, document)] == ids
 
 
 @pytest.mark.parametrize("target", ["subject", "group"])
