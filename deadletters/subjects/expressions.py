@@ -8,6 +8,7 @@ from collections.abc import Mapping, Set
 from contextlib import suppress
 from decimal import MAX_PREC, Context, Decimal
 from functools import lru_cache
+from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -64,16 +65,17 @@ def read_document(view: MaskedLetter, keys: Set[str] | None = None) -> dict[str,
     return document
 
 
-def evaluate(rule: SubjectRule, document: Mapping[str, Any]) -> list[Subject]:
-    """Return the subjects that a rule finds in the result of `read_document`."""
+def evaluate(rule: SubjectRule, document: Mapping[str, Any], limit: int = DEFAULT_LIMITS.subjects) -> list[Subject]:
+    """Return the first distinct subjects that a rule finds in the result of `read_document`."""
     try:
         result = jmespath.search(rule.expression, document, _OPTIONS)
     except (TypeError, ValueError, ArithmeticError):  # Such as length() of a missing field. A retry would not help.
         return []
-    values = result[: DEFAULT_LIMITS.subjects] if isinstance(result, list) else [result]
-    ids = [excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value)]
+    values = result if isinstance(result, list) else [result]
+    ids = dict.fromkeys(excerpt(str(value), DEFAULT_LIMITS.subject) for value in values if is_id(value))
     # An expression can join harmless values into a secret, and a subject's type can name one.
-    return [Subject(rule.subject_type, each) for each in ids if mask_subject(rule.subject_type, each) == each]
+    subjects = (Subject(rule.subject_type, each) for each in ids if mask_subject(rule.subject_type, each) == each)
+    return list(islice(subjects, limit))
 
 
 def is_id(value: object) -> bool:

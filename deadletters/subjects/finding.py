@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
-from deadletters.common.failures.failure import Subject
+from deadletters.common.failures.failure import DEFAULT_LIMITS, Subject
 from deadletters.models import DeadLetterPayload, SubjectRule
 from deadletters.models.subjects import estimate_growth
 from deadletters.payloads.letters import LETTER_PAYLOAD, mask_letter, read_letters, select_payload
@@ -119,8 +119,10 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
         try:
             if document is None:
                 document = expressions.read_document(view, keys)
-            if subjects := expressions.evaluate(rule, document):
-                finding.subjects += subjects
+            if subjects := expressions.evaluate(rule, document, limit=DEFAULT_LIMITS.subjects + 1):
+                finding.subjects += subjects[: DEFAULT_LIMITS.subjects]
+                if len(subjects) > DEFAULT_LIMITS.subjects:
+                    finding.problem = "too many subjects"
             elif view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
                 finding.problem = "payload not fully read"
         except Exception as error:  # Its message could quote the letter.

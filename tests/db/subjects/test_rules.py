@@ -272,6 +272,18 @@ def test_hold_keeps_a_letter_whose_subject_may_be_in_the_unread_part(settings, m
     assert list(map(purge_with_sql, letters)) == ["rules_pending", "purged", "purged"]
 
 
+def test_hold_keeps_a_letter_with_more_subjects_than_a_rule_takes(settings):
+    memory = configure_memory_connector(settings)
+    create_rule("body")
+    hold()
+    bodies = [[*range(100, 300), 42], [*[7, None] * 200, 42], [7] * 200]
+    letters = [memory.add(body=json.dumps(body).encode()) for body in bodies]
+
+    scan.continue_scan()
+
+    assert list(map(purge_with_sql, letters)) == ["rules_pending", "legal_hold", "purged"]
+
+
 def test_rules_do_not_expand_a_huge_exponent(settings):
     create_rule("body[].to_number(@)")
 
