@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 
 from django.core.management import call_command
@@ -16,6 +16,7 @@ from deadletters.letters import search
 from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus, SubjectRule
 from deadletters.subjects import scan
 from deadletters.subjects.rules import load_rules
+from queues.conf import conf
 from queues.tasks import tick
 from tests.bench.harness import Bench, Sample, execute, timed
 from tests.bench.inbox import drain_inbox, wait_until_ready
@@ -41,6 +42,7 @@ def subject_backfill(bench: Bench) -> None:
     seed_letters(count=max(bench.size(50_000), 1_000), groups=100)
     DeadLetter.objects.update(recovery_status=RecoveryStatus.HELD)  # The worker has nothing to recover or deliver.
     execute("TRUNCATE wh_inbox, wh_outbox, wh_perspective_events, wh_streams, wh_arrivals CASCADE")
+    execute("TRUNCATE deadletters_recovery_runs CASCADE")
     fill_views()
 
     def measure(backfill: Callable[[], object]) -> Sample:
@@ -61,8 +63,14 @@ def subject_backfill(bench: Bench) -> None:
     def on_worker() -> Sample:
         def backfill() -> None:
             version = load_rules().version
-            tick.delay()
-            workers.wait_until(lambda: not scan.list_unseen(version, 1), timeout=3_600, interval=0.2)
+            for _ in range(720):  # In place of beat.
+                tick.delay()
+                with suppress(TimeoutError):
+                    workers.wait_until(
+                        lambda: not scan.list_unseen(version, 1), timeout=conf().poll_interval_seconds, interval=0.2
+                    )
+                    return
+            raise TimeoutError("The backfill did not finish.")
 
         reset()
         with Workers(celery_worker(processes=1)) as workers:
