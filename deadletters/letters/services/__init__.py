@@ -10,3 +10,21 @@ from deadletters.letters.services.notes import MAX_NOTE, add_note, add_subject_n
 from deadletters.letters.services.purge import PurgeResult, purge_letters
 from deadletters.letters.services.reveal import RevealedValue, reveal_value
 from deadletters.letters.services.triage import RecoverResponse, change_letter, recover
+
+__all__ = [
+    "MAX_NOTE",
+    "BulkResult",
+    "ChangeSet",
+    "PurgeResult",
+    "RecoverResponse",
+    "RevealedValue",
+    "add_note",
+    "add_subject_note",
+    "bulk_triage",
+    "change_letter",
+    "edit_payload",
+    "purge_letters",
+    "recover",
+    "restore_payload",
+    "reveal_value",
+]
