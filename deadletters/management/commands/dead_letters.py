@@ -12,17 +12,14 @@ from django.db import OperationalError
 from deadletters.core.exceptions import DeadLettersError, StaleChange, error_message
 from deadletters.core.rights import SourceDenied
 from deadletters.management.subcommands import (
-    check_alerts,
     edit,
     erase,
     import_letters,
+    maintenance,
     purge,
-    recount,
     recover,
-    reindex,
     replay,
     retention,
-    run_scheduled,
     runs,
     show,
     sources,
@@ -42,12 +39,9 @@ SUBCOMMAND_MODULES = (
     erase,
     import_letters,
     retention,
-    check_alerts,
     sources,
     tokens,
-    reindex,
-    recount,
-    run_scheduled,
+    maintenance,
 )
 
 

@@ -1,0 +1,73 @@
+"""The `check-alerts`, `reindex`, `recount` and `run-scheduled` subcommands, which need no worker."""
+
+from concurrent.futures import wait
+from typing import Any
+
+from deadletters.alerts import channels, services
+from deadletters.audit import log
+from deadletters.core import permissions
+from deadletters.groups.recount import recount
+from deadletters.letters import search
+from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
+from queues import periodic
+
+
+def register(subparsers: Any) -> None:
+    description = "check the alert rules and send notifications directly, which works even if no worker is running"
+    add_subcommand(subparsers, "check-alerts", handle_check_alerts, description)
+
+    description = "rebuild the masked search index now; workers do this by themselves when the masking rules change"
+    parser = add_subcommand(subparsers, "reindex", handle_reindex, description)
+    parser.add_argument("--pending", action="store_true", help="only index pending rows, such as after an interruption")
+    parser.add_argument("--seconds", type=float, default=3600, help="time limit for indexing (default: %(default)s)")
+
+    description = "repair the counts of groups, subjects and queues, such as after loading a partial fixture"
+    add_subcommand(subparsers, "recount", handle_recount, description)
+
+    description = "run the periodic work once, without Celery; `queues drain` delivers the messages"
+    add_subcommand(subparsers, "run-scheduled", handle_run_scheduled, description)
+
+
+def handle_check_alerts(context: Context) -> int:
+    log.authorize(context.user, permissions.TRIAGE)
+    notified, failed = services.check_rules(channels.send)
+    context.write_result({"notified": notified, "failed": failed}, f"{notified} sent, {failed} rule(s) failed.")
+    return FAILURE if failed else SUCCESS
+
+
+def handle_reindex(context: Context) -> int:
+    actor = log.authorize(context.user, permissions.TRIAGE)
+    if not context.options.pending:
+        log.record(actor=actor, action="reindex")
+        search.clear_index()
+    indexed = search.update_index(context.options.seconds)
+    has_more = search.has_stale_rows()
+    context.write_result({"indexed": indexed, "has_more": has_more}, f"Indexed {indexed:,} rows.")
+    if has_more:
+        context.write_message("Some rows are still pending. Run again with --pending, or leave them to the workers.")
+    return FAILURE if has_more else SUCCESS
+
+
+def handle_recount(context: Context) -> int:
+    log.authorize(context.user, permissions.TRIAGE)
+    corrected = recount()
+    context.write_result({"corrected": corrected}, f"Corrected {corrected:,} counts.")
+    return SUCCESS
+
+
+def handle_run_scheduled(context: Context) -> int:
+    """Run each piece of periodic work that is neither disabled nor running elsewhere, and print its result."""
+    for permission in (permissions.RECOVER, permissions.TRIAGE, permissions.PURGE):
+        log.authorize(context.user, permission)
+    periodic.wait_for_takeover()
+    runs = periodic.run_due(everything=True, patience=periodic.get_patience())
+    wait(runs.values(), timeout=periodic.MAX_RUN_SECONDS)
+    exit_code = SUCCESS
+    for name, run in runs.items():
+        error = run.result() if run.done() else f"Not finished after {periodic.MAX_RUN_SECONDS} seconds."
+        if error is not None:
+            result = {"task": name, "success": not error, "error": error or None}
+            context.write_result(result, f"{name}  {error or 'done'}")
+        if error:
+            exit_code = FAILURE
+    return exit_code
