@@ -10,19 +10,7 @@ from typing import Any, ClassVar
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.redelivery import Redelivery
-from deadletters.common.tokens import TOKEN_HEADER
 from queues.core.outcomes import FailureReason
-
-__all__ = [
-    "TOKEN_HEADER",
-    "Batch",
-    "Connector",
-    "ConnectorError",
-    "ImportedMessage",
-    "Receipt",
-    "Redelivery",
-    "SourceKind",
-]
 
 
 class ConnectorError(Exception):

@@ -24,15 +24,7 @@ from deadletters.client.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
 from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
 from deadletters.client.spool import Record, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
-from deadletters.connectors.base import (
-    Batch,
-    Connector,
-    ConnectorError,
-    ImportedMessage,
-    Receipt,
-    Redelivery,
-    SourceKind,
-)
+from deadletters.connectors import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Redelivery, SourceKind
 from deadletters.connectors.heartbeats import save_heartbeat
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.records import parse_record

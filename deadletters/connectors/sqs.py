@@ -15,7 +15,7 @@ from typing import Any
 from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.options import check_queue_options
 from deadletters.errors.fingerprints import CUSTOM_KEY

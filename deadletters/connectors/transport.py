@@ -7,7 +7,7 @@ from uuid import UUID
 
 from deadletters.common import typed_json
 from deadletters.common.tokens import parse_token
-from deadletters.connectors.base import Redelivery
+from deadletters.connectors import Redelivery
 from deadletters.connectors.registry import get_connector
 from deadletters.models import RecoveryStatus
 from queues.core.exceptions import PublishUnconfirmed

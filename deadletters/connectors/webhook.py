@@ -11,7 +11,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from threading import Timer
 from urllib.parse import urlsplit, urlunsplit
 
-from deadletters.connectors.base import TOKEN_HEADER, Connector, ConnectorError, Redelivery, SourceKind
+from deadletters.connectors import TOKEN_HEADER, Connector, ConnectorError, Redelivery, SourceKind
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
 from queues.masking.text import mask_and_truncate

@@ -12,7 +12,7 @@ from psycopg.rows import dict_row
 from psycopg.sql import Identifier
 
 from deadletters.common.failures.failure import Failure
-from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors import Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal

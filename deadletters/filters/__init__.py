@@ -16,52 +16,21 @@ To add a list, subclass `ListFilter`, choose a cursor from `pagination.py` and r
 """
 
 from deadletters.filters.audit import AuditFilter
-from deadletters.filters.base import SIZES, Chip, ListFilter
-from deadletters.filters.fields import MAX_TEXT, UNASSIGNED, parse_uuid
-from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS, GroupFilter
-from deadletters.filters.letters import (
-    CAUSES,
-    DISPOSITIONS,
-    OTHER_SOURCES,
-    SOURCES,
-    STATUSES,
-    LetterFilter,
-    SingleSourceField,
-    get_source_table,
-    reason_name,
-)
-from deadletters.filters.messages import (
-    MESSAGE_STATES,
-    InboxFilter,
-    MessageFilter,
-    OutboxFilter,
-    PerspectiveFilter,
-    StreamFilter,
-)
+from deadletters.filters.base import SIZES, ListFilter
+from deadletters.filters.fields import parse_uuid
+from deadletters.filters.groups import GroupFilter
+from deadletters.filters.letters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, get_source_table, reason_name
+from deadletters.filters.messages import InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter, StreamFilter
 from deadletters.filters.pagination import CountCursor, Cursor, CursorPage, ItemCursor, NumberedCursor, StreamCursor
-from deadletters.filters.runs import ITEM_STATES, RUN_STATES, ItemFilter, RunFilter
-from deadletters.filters.search import MAX_SEARCH, format_search, parse_search
+from deadletters.filters.runs import ItemFilter, RunFilter
 from deadletters.filters.subjects import SubjectFilter
 
 __all__ = [
-    "CAUSES",
     "DISPOSITIONS",
-    "GROUPED_BY",
-    "GROUP_SORTS",
-    "GROUP_STATES",
-    "ITEM_STATES",
-    "MAX_SEARCH",
-    "MAX_TEXT",
-    "MESSAGE_STATES",
-    "OTHER_SOURCES",
-    "RUN_STATES",
     "SIZES",
     "SOURCES",
     "STATUSES",
-    "TYPE_SORTS",
-    "UNASSIGNED",
     "AuditFilter",
-    "Chip",
     "CountCursor",
     "Cursor",
     "CursorPage",
@@ -76,13 +45,10 @@ __all__ = [
     "OutboxFilter",
     "PerspectiveFilter",
     "RunFilter",
-    "SingleSourceField",
     "StreamCursor",
     "StreamFilter",
     "SubjectFilter",
-    "format_search",
     "get_source_table",
-    "parse_search",
     "parse_uuid",
     "reason_name",
 ]

@@ -11,9 +11,10 @@ from typing import Any
 import structlog
 from csp.constants import NONE, SELF
 
-from deadletters.standalone import embedded
 from deadletters.standalone.config_file import get_sign_in_rules, read_config_file
+from deadletters.standalone.embedded import urls as embedded
 from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.embedded.paths import data_dir
 from deadletters.standalone.environment import (
     database_settings,
     env,
@@ -30,7 +31,7 @@ PACKAGE_DIR = Path(__file__).resolve().parent.parent
 BASE_DIR = PACKAGE_DIR.parent
 
 try:
-    DATA_DIR = embedded.data_dir(env.text("DEADLETTERS_DATA_DIR"))
+    DATA_DIR = data_dir(env.text("DEADLETTERS_DATA_DIR"))
     SECRET_KEY = get_secret_key() or embedded.secret_key(DATA_DIR)
     DATABASE_URL = get_external_database_url() or embedded.database_url(DATA_DIR)
     CELERY_BROKER_URL = get_external_broker_url() or embedded.broker_url(DATA_DIR)

@@ -10,7 +10,8 @@ from django import template
 
 from deadletters.common.text import escape_controls
 from deadletters.core.labels import display_name, source_label
-from deadletters.filters import Chip, ListFilter, get_source_table, search
+from deadletters.filters import ListFilter, get_source_table, search
+from deadletters.filters.base import Chip
 from deadletters.groups.queries.filter_objects import FilterObject
 from deadletters.letters.descriptions import group_title
 from deadletters.letters.queries.sources import get_filter_value

@@ -39,7 +39,7 @@ from deadletters.client.messages import (
 )
 from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
 from deadletters.common.redelivery import remove_failure_headers
-from deadletters.connectors.base import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.broker_tasks import get_task_id, identify_task
 from deadletters.connectors.options import check_queue_options
 from deadletters.connectors.rabbitmq import wire

@@ -4,7 +4,9 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
 from deadletters.connectors.registry import get_connectors
-from deadletters.filters import MAX_TEXT, OTHER_SOURCES, SOURCES
+from deadletters.filters import SOURCES
+from deadletters.filters.fields import MAX_TEXT
+from deadletters.filters.letters import OTHER_SOURCES
 from deadletters.models import GroupDelta, RemoteSource, SourceCount
 from queues.masking.text import mask_text
 

@@ -7,17 +7,15 @@ from deadletters.letters.services.bulk import BulkResult, bulk_triage
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.letters.services.edit import edit_payload, restore_payload
 from deadletters.letters.services.notes import MAX_NOTE, add_note, add_subject_note
-from deadletters.letters.services.purge import PurgeResult, purge_letters
-from deadletters.letters.services.reveal import RevealedValue, reveal_value
+from deadletters.letters.services.purge import purge_letters
+from deadletters.letters.services.reveal import reveal_value
 from deadletters.letters.services.triage import RecoverResponse, change_letter, recover
 
 __all__ = [
     "MAX_NOTE",
     "BulkResult",
     "ChangeSet",
-    "PurgeResult",
     "RecoverResponse",
-    "RevealedValue",
     "add_note",
     "add_subject_note",
     "bulk_triage",

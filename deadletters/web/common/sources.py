@@ -5,7 +5,8 @@ from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
 from deadletters.core.exceptions import error_message
-from deadletters.filters import GroupFilter, SingleSourceField
+from deadletters.filters import GroupFilter
+from deadletters.filters.letters import SingleSourceField
 from deadletters.letters.queries.sources import check_source
 
 

@@ -21,7 +21,8 @@ from django_htmx.http import push_url
 
 from deadletters.core import permissions, visits
 from deadletters.core.exceptions import StaleChange, error_message
-from deadletters.filters import GROUP_SORTS, GROUP_STATES, GROUPED_BY, SIZES, TYPE_SORTS, GroupFilter
+from deadletters.filters import SIZES, GroupFilter
+from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
 from deadletters.groups import merging, services
 from deadletters.groups.queries import group_rows, listing, lookup, message_types
 from deadletters.letters.queries.sources import check_source, list_sources

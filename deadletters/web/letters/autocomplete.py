@@ -9,9 +9,10 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.users import list_assignees
-from deadletters.filters import MAX_SEARCH, SOURCES, UNASSIGNED
+from deadletters.filters import SOURCES
 from deadletters.filters.completion import PartialToken, Suggestion, get_last_token, suggest_keys, suggest_value
-from deadletters.filters.search import SEARCH_FIELDS
+from deadletters.filters.fields import UNASSIGNED
+from deadletters.filters.search import MAX_SEARCH, SEARCH_FIELDS
 from deadletters.letters.queries.sources import list_sources
 from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import autocomplete

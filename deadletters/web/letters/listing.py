@@ -12,8 +12,8 @@ from django.views.decorators.http import require_safe
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.sections import load_section
-from deadletters.filters import MAX_SEARCH, SIZES, LetterFilter, format_search, parse_search
-from deadletters.filters.search import SEARCH_FIELDS
+from deadletters.filters import SIZES, LetterFilter
+from deadletters.filters.search import MAX_SEARCH, SEARCH_FIELDS, format_search, parse_search
 from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.letters.queries import counts, listing
 from deadletters.letters.queries.sources import check_source

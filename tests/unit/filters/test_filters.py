@@ -13,15 +13,8 @@ from django.utils import timezone
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.filters import (
-    GROUP_SORTS,
-    CountCursor,
-    Cursor,
-    GroupFilter,
-    LetterFilter,
-    SubjectFilter,
-    reason_name,
-)
+from deadletters.filters import CountCursor, Cursor, GroupFilter, LetterFilter, SubjectFilter, reason_name
+from deadletters.filters.groups import GROUP_SORTS
 from deadletters.models import Disposition
 
 NOON = datetime(2026, 1, 15, 12, tzinfo=UTC)

@@ -7,8 +7,8 @@ from django.core.exceptions import ValidationError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.filters import LetterFilter, format_search, parse_search
-from deadletters.filters.search import suggest_correction
+from deadletters.filters import LetterFilter
+from deadletters.filters.search import format_search, parse_search, suggest_correction
 
 TEXTS = st.text(st.characters(exclude_characters="\x00", exclude_categories=["Cs"]), min_size=1, max_size=60)
 SEARCH_TEXTS = st.one_of(TEXTS, st.text(st.sampled_from('a:"\\ \t-/é'), min_size=1, max_size=20))

@@ -11,16 +11,12 @@ from django.test import override_settings
 from django.utils import translation
 
 from deadletters.core.labels import get_label
-from deadletters.filters import (
-    CAUSES,
-    GROUP_SORTS,
-    GROUP_STATES,
-    GROUPED_BY,
-    MESSAGE_STATES,
-    RUN_STATES,
-    SOURCES,
-)
+from deadletters.filters import SOURCES
 from deadletters.filters.audit import TARGETS
+from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY
+from deadletters.filters.letters import CAUSES
+from deadletters.filters.messages import MESSAGE_STATES
+from deadletters.filters.runs import RUN_STATES
 from deadletters.groups import rollup
 from deadletters.models import FailureGroup, GroupState, ItemState, RecoveryStatus, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason, format_reason

@@ -8,7 +8,8 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
-from deadletters.filters import GROUP_SORTS, GROUPED_BY, GroupFilter
+from deadletters.filters import GroupFilter
+from deadletters.filters.groups import GROUP_SORTS, GROUPED_BY
 from deadletters.groups import rollup
 from deadletters.groups.merging import merge_groups
 from deadletters.groups.queries import listing
