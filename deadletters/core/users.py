@@ -7,6 +7,7 @@ from typing import Any
 from django.contrib.auth import get_user_model
 from django.contrib.auth.backends import ModelBackend
 from django.db.models import QuerySet
+from django.utils.translation import gettext as _
 
 from deadletters.core import permissions
 
@@ -19,16 +20,15 @@ def list_assignees() -> Sequence[str]:
     return list(_triage_users().order_by(field).values_list(field, flat=True)[:MAX_ASSIGNEES])
 
 
-def is_assignable(name: str) -> bool:
-    """Return True if a user with exactly this username has the triage permission."""
-    return _triage_users().filter(**{get_user_model().USERNAME_FIELD: name}).exists()
-
-
-def suggest_assignee(name: str) -> str:
-    """Return the username closest to a misspelt `name`, or "" if none is close."""
+def get_owner_warning(owner: str | None) -> str:
+    """Return a warning if the owner is not a user who can triage. It is not an error, because owners can be teams."""
+    if not owner or _triage_users().filter(**{get_user_model().USERNAME_FIELD: owner}).exists():
+        return ""
+    warning = _("No user with triage permission is named “%(owner)s”.") % {"owner": owner}
     usernames = {username.casefold(): username for username in list_assignees()}
-    matches = get_close_matches(name.casefold(), usernames, n=1)
-    return usernames[matches[0]] if matches else ""
+    if matches := get_close_matches(owner.casefold(), usernames, n=1):
+        warning += " " + _("Did you mean “%(name)s”?") % {"name": usernames[matches[0]]}
+    return warning
 
 
 def _triage_users() -> QuerySet[Any]:

@@ -4,14 +4,14 @@ This covers messages that were sent before their workers were deployed, or while
 """
 
 from datetime import timedelta
-from typing import Any
 from uuid import UUID
 
-from django.db import connection, transaction
+from django.db import transaction
 
 from deadletters.core.timeouts import statement_timeout
 from deadletters.recovery import scheduler
 from queues.conf import conf
+from queues.db import fetch_all
 from queues.store.controls import database_now
 
 MAX_RECOVERIES = 3
@@ -26,10 +26,9 @@ def start_recovery() -> UUID | None:
     if not scheduler.try_lock():
         return None
     worker_timeout = timedelta(seconds=conf().instance_timeout_seconds)
-    params: list[Any] = [worker_timeout, MAX_RECOVERIES, BATCH_ROWS]
-    with statement_timeout(QUERY_TIMEOUT_SECONDS), connection.cursor() as cursor:
-        cursor.execute("SELECT deadletters_lock_newly_handled(%s, %s, %s)", params)
-        ids = [letter_id for (letter_id,) in cursor.fetchall()]
+    with statement_timeout(QUERY_TIMEOUT_SECONDS):
+        params = [worker_timeout, MAX_RECOVERIES, BATCH_ROWS]
+        ids = [letter_id for (letter_id,) in fetch_all("SELECT deadletters_lock_newly_handled(%s, %s, %s)", params)]
     now = database_now()
     ids = scheduler.postpone_letters_in_runs(ids, now)
     return scheduler.start_run(ids, now, reason="A handler became available") if ids else None

@@ -12,18 +12,13 @@ from deadletters.operations.pauses import get_affected_sources
 
 register = template.Library()
 register.filter("affected_sources", get_affected_sources)
-
 register.filter("describe_sources", rights.describe_sources)
+register.filter("covers", rights.AllowedSources.covers)
 
 
 @register.filter
 def sources_for(user: Any, permission: str) -> rights.AllowedSources:
     return rights.get_allowed_sources(user, permission)
-
-
-@register.filter
-def covers(allowed: rights.AllowedSources, sources: Iterable[str] | None) -> bool:
-    return allowed.covers(sources)
 
 
 @register.filter

@@ -10,12 +10,12 @@ MAX_LOG_BYTES = 10 * 1024 * 1024
 TAIL_BYTES = 4096
 
 
-def tail(log: Path, *, since: int = 0, size: int = TAIL_BYTES) -> str:
-    """Return the last `size` bytes of a log, ignoring anything before the byte offset `since`."""
+def tail(log: Path, *, since: int = 0) -> str:
+    """Return the last TAIL_BYTES of a log, ignoring anything before the byte offset `since`."""
     try:
         with log.open("rb") as file:
             end = file.seek(0, os.SEEK_END)
-            file.seek(max(since if since <= end else 0, end - size))
+            file.seek(max(since if since <= end else 0, end - TAIL_BYTES))
             return file.read().decode(errors="replace")
     except FileNotFoundError:
         return ""
