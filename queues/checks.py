@@ -119,7 +119,7 @@ def check_database_version(*, databases: Sequence[str] | None = None, **_: Any) 
 
 @register(checks.Tags.database)
 def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
-    """Check that the database matches the code. What `migrate` can fix is a warning, as an error would stop it."""
+    """Check that the database matches the code. Drift is only a warning, because an error would stop `migrate`."""
     if DEFAULT_DB_ALIAS not in (databases or ()) or connection.vendor != "postgresql":
         return []
     try:

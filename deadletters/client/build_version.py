@@ -12,7 +12,7 @@ SOURCES = ("pyproject.toml", "deadletters/**/*", "queues/**/*", "static/**/*", "
 def compute_version() -> str:
     """Return a version such as "0.1.0.post1798331876+h3f9a0c1d".
 
-    The time of the commit orders the versions. The digest of the source files tells them apart, also without Git.
+    The time of the commit orders the versions. The digest of the source files tells them apart, even without Git.
     """
     digest = hashlib.sha256()
     for path in sorted(path for pattern in SOURCES for path in ROOT.glob(pattern)):

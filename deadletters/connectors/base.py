@@ -132,10 +132,10 @@ class Batch:
 
 
 class SourceKind(Enum):
-    """Where a connector's failures come from, which decides the letters that they can change.
+    """Where a connector's failures come from, and therefore which letters the connector may change.
 
     A broker and a worker can see the same message, so one may have to update the other's letter. A report or a file
-    can say whatever its author likes, so it changes only the letters of its own source.
+    is untrusted input, so it changes only the letters of its own source.
 
     Attributes:
         BROKER: A dead-letter queue. It can change the letters of the outbox and of both kinds of worker.
@@ -172,7 +172,7 @@ class Connector:
     Attributes:
         name: The key in the CONNECTORS setting. It is the source of the connector's letters.
         label: The name of the other system, for display.
-        message_format: "celery" if all its messages are for Celery workers. Only their arguments can then be edited.
+        message_format: "celery" if all its messages are for Celery workers. Edits are then limited to arguments.
         polls: Whether the periodic task and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.

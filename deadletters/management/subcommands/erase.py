@@ -64,7 +64,7 @@ def _describe(report: ErasureReport) -> Iterator[str]:
     for label, count in report.labelled_copies:
         yield f"{count:>9,}  {label}"
     if report.other_subjects:
-        yield "The letters are also about other subjects, whose work is deleted with them. These include:"
+        yield "Other subjects also lose these letters, including:"
     for other in report.other_subjects:
         yield escape_controls(f"{other['letters']:>9,}  {other['type']}:{other['id']}")
     yield "Will keep:" if report.state == "preview" else "Kept:"
