@@ -133,10 +133,10 @@ def update_index() -> None:
 
 
 def apply_subject_rules() -> bool:
-    """Apply the subject rules to unseen letters for a few seconds. Return True to continue at once."""
+    """Apply the subject rules to unseen letters for a few seconds. Return True if more remain."""
     deadline = time.monotonic() + SCAN_SECONDS
-    while scan.continue_scan(SCAN_STEP_SECONDS) and not polling.find_due_sources():
-        if time.monotonic() >= deadline:
+    while scan.continue_scan(SCAN_STEP_SECONDS):
+        if time.monotonic() >= deadline or polling.find_due_sources():
             return True
     return False
 

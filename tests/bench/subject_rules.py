@@ -73,7 +73,7 @@ def subject_backfill(bench: Bench) -> None:
             raise TimeoutError("The backfill did not finish.")
 
         reset()
-        with Workers(celery_worker(processes=1)) as workers:
+        with Workers(celery_worker(processes=1), DEADLETTERS_DEMO="off") as workers:
             wait_until_ready(workers)
             return measure(backfill)
 

@@ -110,18 +110,18 @@ def test_scan_ends_although_a_search_entry_has_no_letter():
     assert not is_scan_needed()
 
 
-def test_scan_continues_at_once_unless_messages_are_due(handlers, monkeypatch):
-    monkeypatch.setattr(tasks, "SCAN_SECONDS", 0)
+def test_scan_gives_way_to_due_messages_and_asks_to_continue(handlers, monkeypatch):
+    monkeypatch.setattr(tasks, "SCAN_SECONDS", 600)
     monkeypatch.setattr(tasks, "SCAN_STEP_SECONDS", 0)
     handles("test.Order")(lambda message: None)
     create_rule()
     for _ in range(3):
         create_letter()
 
-    assert tasks.apply_subject_rules()
     send("test.Order", {})
-    assert not tasks.apply_subject_rules()
-    assert len(list_ids()) == 2
+    assert (tasks.apply_subject_rules(), len(list_ids())) == (True, 1)
+    drain()
+    assert (tasks.apply_subject_rules(), len(list_ids())) == (False, 3)
 
 
 def test_letter_keeps_the_subject_from_the_headers_of_an_earlier_failure(settings):
