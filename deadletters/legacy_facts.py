@@ -10,27 +10,29 @@ from uuid import UUID
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from deadletters.common.failures.reasons import FailureReason
+
 # (source_reason, failure_reason, fewest attempts, pattern in the error's first line). The first match applies.
 _RULES = [
-    ("task_rejected", 5, 0, "^(celery[.]exceptions[.])?Reject(:|$)"),
-    ("retry_expired", 5, 0, "^The task failed, and its retry expired"),
-    ("max_retries_exceeded", 5, 0, "^[a-z.]*MaxRetriesExceededError"),
-    ("failed_after_retries", 5, 2, ""),
-    ("task_raised", 5, 0, ""),
-    ("soft_time_limit_exceeded", 6, 0, "SoftTimeLimitExceeded"),
-    ("time_limit_exceeded", 6, 0, "TimeLimitExceeded"),
-    ("worker_lost", 6, 0, "WorkerLostError"),
-    ("task_interrupted", 6, 0, ""),
-    ("unregistered_task", 99, 0, "^[a-z.]*NotRegistered"),
-    ("task_ignored", 99, 0, "^The recovered task raised Ignore"),
-    ("task_revoked", 99, 0, "^The recovered task was revoked"),
-    ("invalid_message", 3, 0, ""),
-    ("rejected", 17, 0, "^A consumer rejected the message"),
-    ("expired", 17, 0, "^The message expired"),
-    ("maxlen", 17, 0, "^The message was dropped to keep"),
-    ("delivery_limit", 18, 0, ""),
-    ("max_receives_exceeded", 17, 1, "^The message was moved to the dead-letter queue"),
-    ("dead_letter_queue", 17, 0, ""),
+    ("task_rejected", FailureReason.MAX_ATTEMPTS_EXCEEDED, 0, "^(celery[.]exceptions[.])?Reject(:|$)"),
+    ("retry_expired", FailureReason.MAX_ATTEMPTS_EXCEEDED, 0, "^The task failed, and its retry expired"),
+    ("max_retries_exceeded", FailureReason.MAX_ATTEMPTS_EXCEEDED, 0, "^[a-z.]*MaxRetriesExceededError"),
+    ("failed_after_retries", FailureReason.MAX_ATTEMPTS_EXCEEDED, 2, ""),
+    ("task_raised", FailureReason.MAX_ATTEMPTS_EXCEEDED, 0, ""),
+    ("soft_time_limit_exceeded", FailureReason.LEASE_EXPIRED, 0, "SoftTimeLimitExceeded"),
+    ("time_limit_exceeded", FailureReason.LEASE_EXPIRED, 0, "TimeLimitExceeded"),
+    ("worker_lost", FailureReason.LEASE_EXPIRED, 0, "WorkerLostError"),
+    ("task_interrupted", FailureReason.LEASE_EXPIRED, 0, ""),
+    ("unregistered_task", FailureReason.UNKNOWN, 0, "^[a-z.]*NotRegistered"),
+    ("task_ignored", FailureReason.UNKNOWN, 0, "^The recovered task raised Ignore"),
+    ("task_revoked", FailureReason.UNKNOWN, 0, "^The recovered task was revoked"),
+    ("invalid_message", FailureReason.SERIALIZATION_ERROR, 0, ""),
+    ("rejected", FailureReason.BROKER_DEAD_LETTER, 0, "^A consumer rejected the message"),
+    ("expired", FailureReason.BROKER_DEAD_LETTER, 0, "^The message expired"),
+    ("maxlen", FailureReason.BROKER_DEAD_LETTER, 0, "^The message was dropped to keep"),
+    ("delivery_limit", FailureReason.POISON_REDELIVERY_LOOP, 0, ""),
+    ("max_receives_exceeded", FailureReason.BROKER_DEAD_LETTER, 1, "^The message was moved to the dead-letter queue"),
+    ("dead_letter_queue", FailureReason.BROKER_DEAD_LETTER, 0, ""),
 ]
 
 
@@ -49,7 +51,7 @@ def complete_record(record: dict[str, Any]) -> dict[str, Any]:
 
 def _build_case(attempts_sql: str, line_sql: str) -> str:
     branches = " ".join(
-        f"WHEN failure_reason = {reason} AND {attempts_sql} >= {attempts} AND coalesce({line_sql}, '') ~ '{pattern}'"
+        f"WHEN failure_reason = {reason:d} AND {attempts_sql} >= {attempts} AND coalesce({line_sql}, '') ~ '{pattern}'"
         f" THEN '{name}'"
         for name, reason, attempts, pattern in _RULES
     )
