@@ -68,7 +68,7 @@ lint: $(INSTALLED)
 	$(PY) -m mkdocs build --strict
 
 bench: $(INSTALLED)
-	@$(PY) -m deadletters.standalone services --durable -- $(PY) -m tests.bench $(ONLY) $(ARGS)
+	@DEADLETTERS_DEMO=off $(PY) -m deadletters.standalone services --durable -- $(PY) -m tests.bench $(ONLY) $(ARGS)
 
 soak: $(INSTALLED)
 	@$(SERVICES) $(PY) -m tests.bench.soak $(ARGS)
