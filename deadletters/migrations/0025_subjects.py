@@ -3,6 +3,8 @@
 from django.contrib.postgres.fields import ArrayField
 from django.db import migrations, models
 
+from queues.sql import RunPostgreSQL
+
 # The triggers may not be installed, so they are suspended and the counts are written here.
 RESTORE_SUBJECTS = """
 SET LOCAL deadletters.counted = 'on';
@@ -43,7 +45,7 @@ class Migration(migrations.Migration):
 
     operations = [
         # The table is reused, so that the privileges on it remain.
-        migrations.RunSQL("DELETE FROM deadletters_subject_scans", migrations.RunSQL.noop),
+        RunPostgreSQL("DELETE FROM deadletters_subject_scans", RunPostgreSQL.noop),
         migrations.RenameModel("SubjectScan", "SubjectSettings"),
         migrations.AlterModelTable("SubjectSettings", "deadletters_subject_settings"),
         migrations.RemoveField("SubjectSettings", "position"),
@@ -62,6 +64,6 @@ class Migration(migrations.Migration):
         migrations.AddIndex(
             "LetterSearchEntry", models.Index(fields=["subjects_version"], name="deadletters_search_subjects")
         ),
-        migrations.RunSQL([MARK_RULE_SUBJECTS], migrations.RunSQL.noop),
-        migrations.RunSQL(RESTORE_SUBJECTS, "DROP VIEW IF EXISTS deadletters_legally_held, deadletters_possibly_held"),
+        RunPostgreSQL([MARK_RULE_SUBJECTS], RunPostgreSQL.noop),
+        RunPostgreSQL(RESTORE_SUBJECTS, "DROP VIEW IF EXISTS deadletters_legally_held, deadletters_possibly_held"),
     ]
