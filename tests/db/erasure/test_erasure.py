@@ -279,6 +279,7 @@ def test_other_subjects_and_unrelated_text_are_untouched(lead, subject_id):
     assert subject_id == EMAIL or get_kept(report) == {}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("subject_id", "other_id"), [("acme-corp", "acme-corp-eu"), ("42", "42/b"), ("AbCd1234", "abcd1234")]
 )

@@ -50,6 +50,7 @@ created by main.main in goroutine 1
 OCCURRENCES = [{"id": "20260301", "line": 17, "user": "mira"}, {"id": "20260412", "line": 48, "user": "tobias"}]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("template", TEMPLATES.values(), ids=TEMPLATES)
 def test_each_bug_gets_one_group(template):
     letter_ids = [

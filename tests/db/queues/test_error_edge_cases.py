@@ -301,6 +301,7 @@ def test_note_length_limit_is_enforced(text):
         assert text in render_all_views(letter)["page"]
 
 
+@pytest.mark.sweep
 @long_texts
 def test_subjects_with_long_common_prefix_are_distinct(text):
     register_failing_handler(

@@ -231,6 +231,7 @@ def test_payload_at_depth_limit_is_handled():
     assert handler.payloads == [json.loads(text)] * 2
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("levels", [101, 1_500, 10_000, 200_000])
 def test_senders_reject_too_deep_payload(levels):
     deep = []

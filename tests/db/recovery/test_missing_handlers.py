@@ -41,6 +41,7 @@ def test_letter_is_recovered_once(source):
     assert (letter.recovery_status, letter.recovery_attempts) == (RecoveryStatus.RECOVERED, 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("model", "fields"),
     [

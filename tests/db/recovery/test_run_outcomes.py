@@ -68,6 +68,7 @@ def test_retry_is_not_an_outcome(handlers, operator):
     assert item_counts(run_id) == {"recovered": 1}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("disposition", "status"),
     [

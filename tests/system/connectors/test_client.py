@@ -410,6 +410,7 @@ def test_an_answer_that_comes_before_the_end_of_the_request_is_read(start, proxy
     assert "status 413" in line
 
 
+@pytest.mark.slow
 def test_a_busy_dashboard_is_not_an_error(start, proxy, caplog):
     service = start()
     service.fail()

@@ -138,6 +138,7 @@ def test_only_the_configured_queues_need_to_be_declared(settings):
     assert get_check_ids() == set()
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("script_prefix", ["/", "/shop/"])
 @pytest.mark.parametrize("wrap", [lambda *patterns: patterns, i18n_patterns], ids=["plain", "i18n"])
 @pytest.mark.parametrize("earlier", [CATCH_ALL, path("ops/runs/", HttpResponse), path("api/<name>/", HttpResponse)])

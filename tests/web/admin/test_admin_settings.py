@@ -198,6 +198,7 @@ def test_migrate_preserves_edited_beat_schedule(admin_client):
     assert PeriodicTask.objects.filter(name=task.name).count() == 1
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "model", ["periodictask", "intervalschedule", "crontabschedule", "clockedschedule", "solarschedule"]
 )
@@ -346,6 +347,7 @@ def test_new_policy_can_be_simulated(staff_client):
 NEW_POLICY = {"name": "ours", "max_recoveries": 3, "cooldown_seconds": 60, "exhausted_action": "hold"}
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("values", "field", "code"),
     [

@@ -51,6 +51,7 @@ def test_repeated_parameter_is_400(admin_client):
         assert admin_client.get(add_query(get_url(name), f"{param}&{param}")).status_code == 400, name
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("name", "query"),
     [

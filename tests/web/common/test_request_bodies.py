@@ -27,7 +27,7 @@ def form_reading_middleware(get_response):
     return middleware
 
 
-@pytest.mark.sweep
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("environ", "status"),
     [

@@ -191,6 +191,7 @@ def test_unmute_clears_both_conditions(page):
     assert DeadLetter.objects.values_list("muted_until", "muted_until_generation").get() == (None, None)
 
 
+@pytest.mark.sweep
 @with_and_without_htmx
 @pytest.mark.parametrize("until", ["", "soon", "2020-01-01T00:00"])
 def test_invalid_mute_keeps_the_input(page, headers, until):

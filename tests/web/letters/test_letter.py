@@ -150,6 +150,7 @@ def test_large_payload_is_truncated_and_masked(page):
     assert len(response.text) < 200_000
 
 
+@pytest.mark.slow
 def test_wide_payload_is_truncated(page):
     response = open_letter(page, create_letter(payload=json.dumps([[1] * 400] * 100)))
 
@@ -237,6 +238,7 @@ def test_unknown_letter_is_404(page, headers):
     assert page.get(get_url("letter_status", uuid4()), headers=headers, follow=True).status_code == 404
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("status", RecoveryStatus)
 def test_only_a_recovering_letter_polls(page, status):
     polls = select(open_letter(page, create_letter(status=status)), "[data-poll]:not(#health)")

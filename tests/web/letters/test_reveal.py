@@ -33,6 +33,7 @@ def lead(signed_in):
     return signed_in(create_user("lea", "Leads"))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("field", "value"),
     [
@@ -118,6 +119,7 @@ def test_letter_page_stays_masked_after_a_reveal(lead, letter):
     assert "hunter2" not in lead.get(letter.get_absolute_url()).text
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("field", "message"),
     [

@@ -130,6 +130,7 @@ def test_error_line_is_masked_before_it_is_truncated(page):
     assert list_ids(page, q="hunter2") == []
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("change", "old", "new"),
     [
@@ -304,6 +305,7 @@ def test_reindex_rebuilds_current_views(page):
     assert get_text(page.get("/letters/"), ".letter-error") == "needle"
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("url", "field"),
     [
@@ -424,6 +426,7 @@ def test_payload_search_stops_at_its_deadline_and_can_be_continued(page, monkeyp
     assert "--after" in messages
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_indexed", [True, False])
 @pytest.mark.parametrize("terms", [{"payload": "77777"}, {"attribute": "payload.n=77777"}, {"attribute": "!payload.m"}])
 def test_action_refuses_to_skip_a_hidden_payload_silently(terms, is_indexed):

@@ -33,6 +33,7 @@ def poll(page, response):
     return page.get(section["hx-get"], headers=HTMX | json.loads(section["hx-headers"]))
 
 
+@pytest.mark.slow
 def test_each_outcome_links_to_its_letters(page):
     run = create_started(*ItemState)
 

@@ -348,6 +348,7 @@ def test_pages_contain_every_subject_once(page):
     assert rest.next is None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("path", "status"),
     [

@@ -196,6 +196,7 @@ UNREADABLE = {
 }
 
 
+@pytest.mark.sweep
 @pytest.mark.django_db
 @pytest.mark.parametrize("case", UNREADABLE)
 def test_invalid_message_is_dead_lettered_with_original_bytes(queue, case):
