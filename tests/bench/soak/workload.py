@@ -10,7 +10,7 @@ from django.db import transaction
 from queues import NewMessage, append_event, publish, send_many
 from queues.core.messages import stream_uuid
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
-from queues.store.events import subscribe
+from queues.perspectives import subscribe
 from tests.bench.harness import execute
 from tests.bench.modes import MODES, get_mode
 
@@ -89,7 +89,7 @@ def build_messages(count: int) -> list[SoakMessage]:
 
 
 def send_messages(messages: Sequence[SoakMessage]) -> None:
-    subscribe([(PERSPECTIVE, EVENT_TYPE)])
+    subscribe()
     for start in range(0, len(messages), BATCH_SIZE):
         with transaction.atomic():
             inbox = []
