@@ -31,7 +31,6 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.messages import Message, NewMessage
 from queues.core.outcomes import Delay, Terminal
 from queues.core.registry import UNSET, Handler, Limit, Unset, registry
-from queues.heartbeat import get_instance_id
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -128,6 +127,7 @@ class TaskRunner:
         self.parameters = describe_parameters(task.func, skip=1 if task.takes_context else 0)
 
     def __call__(self, message: Message) -> object:
+        from queues.heartbeat import get_instance_id  # Tasks can be defined before models can be imported.
 
         match message.payload:
             case {"args": list(args), "kwargs": dict(kwargs)}:

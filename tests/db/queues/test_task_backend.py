@@ -2,6 +2,8 @@
 
 import asyncio
 import secrets
+import subprocess
+import sys
 from datetime import timedelta
 
 import django
@@ -308,3 +310,9 @@ def test_invalid_or_conflicting_options_of_a_task_are_refused():
     task(echo, max_attempts=3)
     with pytest.raises(InvalidTask):
         task(echo, max_attempts=4)
+
+
+def test_backend_can_be_imported_before_the_apps_are_loaded():
+    result = subprocess.run([sys.executable, "-c", "import queues.task_backend"], capture_output=True, timeout=60)
+
+    assert result.returncode == 0, result.stderr
