@@ -119,11 +119,11 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
         try:
             if document is None:
                 document = expressions.read_document(view, keys)
-            if subjects := expressions.evaluate(rule, document, limit=DEFAULT_LIMITS.subjects + 1):
-                finding.subjects += subjects[: DEFAULT_LIMITS.subjects]
-                if len(subjects) > DEFAULT_LIMITS.subjects:
-                    finding.problem = "too many subjects"
-            elif view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
+            subjects = expressions.evaluate(rule, document, limit=DEFAULT_LIMITS.subjects + 1)
+            finding.subjects += subjects[: DEFAULT_LIMITS.subjects]
+            if len(subjects) > DEFAULT_LIMITS.subjects:
+                finding.problem = "too many subjects"
+            if view.payload.has_decoder_error or (view.payload.hidden_reason and not view.payload.is_hidden):
                 finding.problem = "payload not fully read"
         except Exception as error:  # Its message could quote the letter.
             finding.problem = type(error).__name__

@@ -264,12 +264,12 @@ def test_hold_keeps_a_letter_whose_subject_may_be_in_the_unread_part(settings, m
     hold()
     record_settings()
     lines = list(range(100))
-    bodies = [json.dumps({"lines": lines, "order_id": 42}), json.dumps({"order_id": 7, "lines": lines}), "not JSON"]
+    bodies = [json.dumps({"lines": lines, "order_id": 42}), json.dumps({"order_id": [*[7] * 99, 42]}), "not JSON"]
     letters = [memory.add(body=body.encode()) for body in bodies]
 
     scan.continue_scan()
 
-    assert list(map(purge_with_sql, letters)) == ["rules_pending", "purged", "purged"]
+    assert list(map(purge_with_sql, letters)) == ["rules_pending", "rules_pending", "purged"]
 
 
 def test_hold_keeps_a_letter_with_more_subjects_than_a_rule_takes(settings):
