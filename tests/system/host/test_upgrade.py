@@ -1,5 +1,6 @@
 """A database of version 0.1.0 is upgraded, and Deadletters is removed without a trace."""
 
+import re
 from pathlib import Path
 
 import psycopg
@@ -70,7 +71,8 @@ def assert_same_schema(database, other):
     for name in (database, other):
         with create_database() as restored:
             load_dump(restored, dump_schema(name, *ONLY_OURS))
-            dumps.append(dump_schema(restored).splitlines())
+            # An unchanged object's comment keeps the digest from the version of PostgreSQL that made the fixture.
+            dumps.append(re.sub(r" \d+:[0-9a-f]{16}';", "';", dump_schema(restored)).splitlines())
     assert dumps[0] == dumps[1]
 
 
