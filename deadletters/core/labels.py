@@ -27,6 +27,8 @@ _SOURCE_REASON_LABELS = {
     "time_limit_exceeded": gettext_lazy("Time limit exceeded"),
     "worker_lost": gettext_lazy("Worker lost"),
     "task_interrupted": gettext_lazy("Task interrupted"),
+    "worker_died": gettext_lazy("Worker died"),
+    "crash_loop": gettext_lazy("Crash loop"),
     "unregistered_task": gettext_lazy("Unregistered task"),
     "task_ignored": gettext_lazy("Task ignored"),
     "task_revoked": gettext_lazy("Task revoked"),

@@ -40,6 +40,8 @@ class SourceReason(StrEnum):
     TIME_LIMIT_EXCEEDED = "time_limit_exceeded", FailureReason.LEASE_EXPIRED
     WORKER_LOST = "worker_lost", FailureReason.LEASE_EXPIRED
     TASK_INTERRUPTED = "task_interrupted", FailureReason.LEASE_EXPIRED
+    WORKER_DIED = "worker_died", FailureReason.LEASE_EXPIRED
+    CRASH_LOOP = "crash_loop", FailureReason.POISON_REDELIVERY_LOOP
     UNREGISTERED_TASK = "unregistered_task", FailureReason.UNKNOWN
     TASK_IGNORED = "task_ignored", FailureReason.UNKNOWN
     TASK_REVOKED = "task_revoked", FailureReason.UNKNOWN
