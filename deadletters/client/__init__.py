@@ -5,7 +5,8 @@
 worker has the dashboard's database.
 """
 
+from deadletters.client.caught import report_failure
 from deadletters.client.connecting import connect
 from deadletters.common.failures.failure import Subject, attribute, attributed, detail
 
-__all__ = ["Subject", "attribute", "attributed", "connect", "detail"]
+__all__ = ["Subject", "attribute", "attributed", "connect", "detail", "report_failure"]

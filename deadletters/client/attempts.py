@@ -29,6 +29,7 @@ from celery.exceptions import (
 )
 from kombu.exceptions import EncodeError, OperationalError
 
+from deadletters.client.caught import CaughtErrors, RecordFactory, current_errors
 from deadletters.client.chords import avoid_second_count
 from deadletters.client.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
 from deadletters.common.failures.failure import Failure, attribution
@@ -45,6 +46,10 @@ RETRY_NOT_SENT_WARNING = (
     "recovery runs the task twice."
 )
 REUSED_ID_WARNING = "Before it failed, the task sent itself again with the same ID. That message may do the work."
+CAUGHT_WARNING = (
+    "The task handled an error itself, so it may have done some or all of its work. Recovery runs the whole task again."
+)
+RESENT_WARNING = "The task sent another task with the same name. If that was a retry, it may do the work."
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
 _MAX_DEPTH = 20
 _REASONS = {
@@ -63,13 +68,15 @@ class Outcome:
     """How an attempt ended.
 
     `state` is one of Celery's states. RETRY means that another message decides, which may also be a redelivery or a
-    replacement. Only FAILURE has a `failure`.
+    replacement. Only FAILURE has a `failure`. `has_logged_error` means that the task returned after logging an error,
+    whether or not that is its failure.
     """
 
     state: str
     failure: Failure | None = field(default=None, repr=False)
     reason: SourceReason = SourceReason.TASK_RAISED
     warnings: tuple[str, ...] = ()
+    has_logged_error: bool = False
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
@@ -92,6 +99,7 @@ class Attempt:
 
     Attributes:
         retries: The number of earlier attempts.
+        is_opted_in: The task matches the option `fail_on_logged_error`.
         published: The `retries` header of each message that was published with the task's name, by its ID.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
             while it handles a lost connection has one for all its life.
@@ -101,6 +109,7 @@ class Attempt:
     task_id: str
     recovery: Recovery | None
     retries: int = 0
+    is_opted_in: bool = False
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
@@ -109,9 +118,11 @@ class Attempt:
     def observe(self) -> Iterator[None]:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
+        previous_errors = current_errors.set(CaughtErrors(self.is_opted_in, self.earlier_error))
         try:
             yield
         finally:
+            current_errors.reset(previous_errors)
             _current.reset(previous)
 
     @property
@@ -164,7 +175,9 @@ class ObservedTrace:
         outcome = self.attempt.outcome
         if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
             return result if result[0] else TraceResult(result, Outcome(states.RETRY))
-        return result if outcome.state == states.SUCCESS else TraceResult(result, outcome)
+        return (
+            result if outcome.state == states.SUCCESS and not outcome.has_logged_error else TraceResult(result, outcome)
+        )
 
 
 def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:
@@ -189,8 +202,11 @@ def _get_attempt(task: Task, task_id: str) -> Attempt | None:
     return attempt if attempt and attempt.task_id == task_id and not task.request.is_eager else None
 
 
-def _prepare_chords(task: Task, task_id: str, **_: Any) -> None:
+def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
     attempt = _get_attempt(task, task_id)
+    if attempt and (errors := current_errors.get()):
+        RecordFactory.install()
+        errors.task = task
     if attempt and attempt.recovery and not attempt.recovery.is_replacement and not task.request.retries:
         avoid_second_count(task)
 
@@ -200,6 +216,11 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
         # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
         error = None if sys.exception() is attempt.earlier_error else sys.exception()
         attempt.outcome = _find_outcome(attempt, task, state, retval, error)
+        if errors := current_errors.get():
+            errors.task = None
+            if (errors.has_logged or errors.chosen) and attempt.outcome.state in (states.SUCCESS, states.IGNORED):
+                attempt.outcome = _find_caught_outcome(attempt, errors, attempt.outcome.state)
+            errors.first = errors.chosen = None  # Their frames keep the task's variables alive.
 
 
 def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_: Any) -> None:
@@ -279,6 +300,16 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
     return outcome
 
 
+def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> Outcome:
+    """Interpret an attempt that logged or reported an error, and then returned or raised Ignore."""
+    has_logged_error = errors.has_logged and state == states.SUCCESS
+    if errors.chosen is None:
+        return Outcome(state, has_logged_error=has_logged_error)
+    reason = SourceReason.ERROR_LOGGED if errors.chosen.record else SourceReason.FAILURE_REPORTED
+    warnings = (CAUGHT_WARNING, RESENT_WARNING) if attempt.published else (CAUGHT_WARNING,)
+    return Outcome(states.FAILURE, errors.describe(errors.chosen), reason, warnings, has_logged_error=has_logged_error)
+
+
 def _find_first_error(error: BaseException) -> BaseException:
     """Return the exception that the trace function was handling when `error` occurred, or else `error`."""
     frame = error.__traceback__ and error.__traceback__.tb_frame
@@ -298,7 +329,7 @@ def _was_raised_in(error: BaseException, *functions: Callable[..., Any]) -> bool
 
 
 # A pool process that is spawned instead of forked imports this module when it receives its first task.
-signals.task_prerun.connect(_prepare_chords)
+signals.task_prerun.connect(_prepare_task)
 signals.task_postrun.connect(_record_outcome)
 signals.task_internal_error.connect(_record_internal_error)
 signals.before_task_publish.connect(_pass_on_token)

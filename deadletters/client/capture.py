@@ -72,6 +72,7 @@ class Options:
 
     Attributes:
         exclude: Names of tasks that are not captured. `*` matches any text.
+        fail_on_logged_error: Names of tasks that get a letter if they log an error and return. `*` matches any text.
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
         max_spool_bytes: The size of the spool above which new failures are lost.
@@ -79,13 +80,15 @@ class Options:
     """
 
     exclude: Sequence[str] = ()
+    fail_on_logged_error: Sequence[str] = ()
     shutdown_seconds: float = 25
     broker_aliases: Sequence[str] = ()
     max_spool_bytes: int = 2**30
     report_arguments: bool = True
 
     def __post_init__(self) -> None:
-        for name, values in (("exclude", self.exclude), ("broker_aliases", self.broker_aliases)):
+        for name in ("exclude", "fail_on_logged_error", "broker_aliases"):
+            values = getattr(self, name)
             if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
                 raise ValueError(f"{name} must be a list of strings.")
         if not isinstance(self.shutdown_seconds, int | float) or not 0 <= self.shutdown_seconds <= 3600:
@@ -124,6 +127,9 @@ class Capture:
 
     def is_excluded(self, task_name: str) -> bool:
         return any(fnmatchcase(task_name, pattern) for pattern in ("deadletters.*", *self.options.exclude))
+
+    def fails_on_logged_error(self, task_name: str) -> bool:
+        return any(fnmatchcase(task_name, pattern) for pattern in self.options.fail_on_logged_error)
 
     def add_failure(
         self,

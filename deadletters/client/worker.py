@@ -116,7 +116,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def create_attempt(self) -> Attempt:
         retries = self.request_dict.get("retries")
-        return Attempt(self.type, str(self.id), self.recovery, retries if isinstance(retries, int) else 0)
+        is_opted_in = self.type in self.consumer.opted_in_tasks
+        return Attempt(self.type, str(self.id), self.recovery, retries if isinstance(retries, int) else 0, is_opted_in)
 
     def get_spool_directory(self) -> str:
         spool = self.consumer.capture.spool
@@ -312,6 +313,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     reporter: Reporter | None = None
     queues: Sequence[Any] = ()
     earlier_queues: Sequence[Any] = ()
+    opted_in_tasks: frozenset[str] = frozenset()
 
     def on_ready(self) -> None:
         if self.reporter is None:  # Celery also calls this after reconnecting.
@@ -335,6 +337,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def update_strategies(self) -> None:
         CapturingRequest.consumers[self.app] = self
+        self.opted_in_tasks = frozenset(filter(self.capture.fails_on_logged_error, self.app.tasks))
         for name, task in self.app.tasks.items():
             if not self.is_excluded(name):
                 task.Request = _extend(task.Request, CapturingRequest)

@@ -38,3 +38,11 @@ class NotReady(QueuesError):
 
 class PublishUnconfirmed(QueuesError):
     """The message was sent but not confirmed. The destination may have it, so the attempt is counted."""
+
+
+class LoggedError(Exception):
+    """Stands for an error that a task logged without an exception. It is never raised."""
+
+
+class ReportedFailure(Exception):
+    """Stands for a call to `report_failure()` without an exception. It is never raised."""

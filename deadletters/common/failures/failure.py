@@ -5,11 +5,12 @@ tasks do not affect each other. An exception instance that is raised repeatedly 
 """
 
 from asyncio import CancelledError
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Any, TypeVar
 
 from deadletters.common.failures.chain import walk
@@ -21,6 +22,7 @@ from deadletters.common.text import excerpt, excerpt_ends, safe_str
 _DICT_DESCRIPTOR = BaseException.__dict__["__dict__"]
 E = TypeVar("E", bound=BaseException | None)
 _CONTEXT_ATTRIBUTE = "__deadletters_attribution__"
+_active_contexts: ContextVar[tuple["_Context", ...]] = ContextVar("active_contexts", default=())
 
 
 @dataclass(frozen=True)
@@ -160,12 +162,21 @@ class _Attributed(AbstractContextManager[None, None]):
     def __init__(self, context: _Context) -> None:
         self._context = context
 
+    def __enter__(self) -> None:
+        _active_contexts.set((*_active_contexts.get(), self._context))
+
     def __exit__(
         self, exc_type: type[BaseException] | None, exc: BaseException | None, tb: TracebackType | None
     ) -> None:
+        _active_contexts.set(tuple(context for context in _active_contexts.get() if context is not self._context))
         # A timeout cancels an async handler, and the CancelledError becomes the cause of the TimeoutError.
         if isinstance(exc, Exception | CancelledError):
             _attach(exc, self._context)
+
+
+def get_active_contexts() -> tuple[_Context, ...]:
+    """Return the enclosing `attributed` blocks, which never see an exception that is caught inside them."""
+    return _active_contexts.get()
 
 
 def _as_subjects(values: tuple[Any, ...]) -> tuple[Subject, ...]:
@@ -185,13 +196,20 @@ def _get_instance_dict(exc: BaseException) -> dict[str, Any]:
     return attributes
 
 
-def attribution(exc: BaseException, limits: FailureLimits = DEFAULT_LIMITS) -> Failure:
+def attribution(
+    exc: BaseException,
+    limits: FailureLimits = DEFAULT_LIMITS,
+    *,
+    callers: Sequence[tuple[FrameType, int]] = (),
+    outer_contexts: Sequence[_Context] = (),
+) -> Failure:
     """Convert an exception to a `Failure`, merging the context attached anywhere in its chain.
 
     Subjects are listed outermost first, without duplicates. For a repeated detail key, the outermost value wins.
     Every part is escaped and truncated, so the result can always be stored.
+    For an exception that was caught, `callers` and `outer_contexts` are the frames and blocks around its handler.
     """
-    contexts = [
+    contexts = list(outer_contexts) + [
         context for node in walk(exc) for context in reversed(_get_instance_dict(node).get(_CONTEXT_ATTRIBUTE, ()))
     ]
     subjects = dict.fromkeys(subject for context in contexts for subject in context.subjects)
@@ -201,7 +219,9 @@ def attribution(exc: BaseException, limits: FailureLimits = DEFAULT_LIMITS) -> F
     )
     if len(subjects) > limits.subjects:
         merged_detail["… subjects"] = f"truncated, {len(subjects):,} in all"
-    trace = format_chain(exc, max_exceptions=limits.causes, max_frames=limits.frames, max_summary_length=limits.cause)
+    trace = format_chain(
+        exc, max_exceptions=limits.causes, max_frames=limits.frames, max_summary_length=limits.cause, callers=callers
+    )
     return Failure(
         message=excerpt(format_summary(exc), limits.message),
         trace=excerpt_ends(trace, limits.trace),

@@ -36,6 +36,9 @@ class SourceReason(StrEnum):
     MAX_RETRIES_EXCEEDED = "max_retries_exceeded", FailureReason.MAX_ATTEMPTS_EXCEEDED
     FAILED_AFTER_RETRIES = "failed_after_retries", FailureReason.MAX_ATTEMPTS_EXCEEDED
     TASK_RAISED = "task_raised", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    ERROR_LOGGED = "error_logged", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    FAILURE_REPORTED = "failure_reported", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    RECOVERY_LOGGED_ERROR = "recovery_logged_error", FailureReason.UNKNOWN
     SOFT_TIME_LIMIT_EXCEEDED = "soft_time_limit_exceeded", FailureReason.LEASE_EXPIRED
     TIME_LIMIT_EXCEEDED = "time_limit_exceeded", FailureReason.LEASE_EXPIRED
     WORKER_LOST = "worker_lost", FailureReason.LEASE_EXPIRED

@@ -42,15 +42,22 @@ def _unwrap(exc: BaseException) -> BaseException:
     return exc
 
 
-def format_chain(exc: BaseException, *, max_exceptions: int, max_frames: int, max_summary_length: int) -> str:
+def format_chain(
+    exc: BaseException,
+    *,
+    max_exceptions: int,
+    max_frames: int,
+    max_summary_length: int,
+    callers: Sequence[tuple[FrameType, int]] = (),
+) -> str:
     """Format each exception's stack, summary and notes. Return "" if that would only repeat the summary of `exc`."""
     chain = list(walk(exc))
-    if len(chain) == 1 and not _get_frames(exc) and not _get_notes(exc):
+    if len(chain) == 1 and not callers and not _get_frames(exc) and not _get_notes(exc):
         return ""
     parts = []
     for node in chain[:max_exceptions]:
         summary = excerpt("\n".join([format_summary(node), *_get_notes(node)]), max_summary_length)
-        stack = _format_stack(_get_frames(node), max_frames)
+        stack = _format_stack([*(callers if node is exc else ()), *_get_frames(node)], max_frames)
         parts.append(f"{HEADER}\n{stack}{summary}" if stack else summary)
     if len(chain) > max_exceptions:
         parts.append(truncation_marker(len(chain), "exceptions in all"))

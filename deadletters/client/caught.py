@@ -1,0 +1,186 @@
+"""Notice the errors that a task catches, and then logs or passes to `report_failure()`.
+
+A handler on the root logger would miss Celery's task loggers, and others that do not propagate. The log record factory
+sees every record.
+"""
+
+import inspect
+import logging
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from itertools import dropwhile, takewhile
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, ClassVar
+
+from celery import Task
+
+from deadletters.common.exceptions import LoggedError, ReportedFailure
+from deadletters.common.failures.failure import Failure, attribution, get_active_contexts
+from deadletters.common.text import excerpt, safe_str, unprintable
+
+_TRACE_MODULE = "celery.app.trace"
+_SIGNAL_MODULE = "celery.utils.dispatch.signal"
+_INFRASTRUCTURE = ("amqp.", "billiard.", "celery.", "kombu.", "deadletters.client.")
+_MAX_FACTORIES = 20
+_MAX_MESSAGE_LENGTH = 2_000
+
+Stack = list[tuple[FrameType, int]]
+"""Frames with their line numbers, outermost first."""
+
+current_errors: ContextVar["CaughtErrors | None"] = ContextVar("caught_errors", default=None)
+
+
+@dataclass
+class CaughtError:
+    """A logging call or, without a `record`, a call to `report_failure()`. Nothing is formatted until the task ends."""
+
+    error: BaseException | None
+    record: logging.LogRecord | None
+    text: str
+    stack: Stack
+    contexts: tuple[Any, ...]
+
+    @property
+    def rank(self) -> tuple[bool, bool]:
+        return self.record is None, self.error is not None
+
+    def format_message(self) -> str:
+        if self.record is None:
+            return self.text
+        try:  # By now the application's filters have redacted the record, and a handler has usually formatted it.
+            return safe_str(vars(self.record).get("message") or self.record.getMessage())
+        except Exception as error:
+            return f"{safe_str(self.record.msg)} {unprintable(self.record.args, error)}"
+
+
+@dataclass
+class CaughtErrors:
+    """The errors of one attempt. The last one with the highest rank is usually the one at which the task gave up.
+
+    Attributes:
+        keeps_logged: Whether a logged error can become a letter. Otherwise it only sets `has_logged`.
+        earlier_error: See `Attempt`.
+        task: The task, for as long as it runs.
+    """
+
+    keeps_logged: bool
+    earlier_error: BaseException | None
+    task: Task | None = None
+    has_logged: bool = False
+    first: CaughtError | None = None
+    chosen: CaughtError | None = None
+
+    def add_record(self, record: logging.LogRecord) -> None:
+        if self.has_logged and not self.keeps_logged:
+            return
+        stack = _get_stack()
+        if not _is_own_code(self.task, stack):
+            return
+        self.has_logged = True
+        if self.keeps_logged:
+            values = [*(record.exc_info or ()), record.msg, *(record.args if type(record.args) is tuple else ())]
+            # isinstance() would evaluate a lazy object.
+            error = next((value for value in values if issubclass(type(value), BaseException)), None)
+            self.add(error, stack, record=record)
+
+    def add(self, error: Any, stack: Stack, *, record: logging.LogRecord | None = None, text: str = "") -> None:
+        if error is None and sys.exception() is not self.earlier_error:
+            error = sys.exception()
+        caught = CaughtError(error, record, text, stack, get_active_contexts())
+        if self.first is None or (record is not None and self.first.record is record):  # We may have two factories.
+            self.first = caught
+        if self.chosen is None or caught.rank >= self.chosen.rank:
+            self.chosen = caught
+
+    def describe(self, caught: CaughtError) -> Failure:
+        """Return the failure that the task would have had if it had raised the error."""
+        error, message = caught.error, caught.format_message()
+        detail = {"logger": safe_str(caught.record.name)} if caught.record else {}
+        if error is None:
+            error = LoggedError(message) if caught.record else ReportedFailure(message)
+        else:
+            detail["message"] = message
+        if self.first and self.first is not caught:
+            detail["first error"] = self.first.format_message()
+        detail = {name: excerpt(text, _MAX_MESSAGE_LENGTH) for name, text in detail.items() if text}
+
+        handler = error.__traceback__ and error.__traceback__.tb_frame  # A traceback begins at the handler.
+        stack = list(dropwhile(lambda entry: entry[0].f_code.co_name != "trace_task", caught.stack)) or caught.stack
+        callers = list(takewhile(lambda entry: entry[0] is not handler, stack))
+        failure = attribution(error, callers=callers, outer_contexts=caught.contexts)
+        return replace(failure, detail={**detail, **failure.detail})
+
+
+def report_failure(error: BaseException | str | None = None) -> None:
+    """Give the running Celery task a dead letter, unless it goes on to retry or raise. Celery's result is unchanged.
+
+    Outside a captured task, for example in a view or a test, this does nothing.
+
+    Args:
+        error: An exception, or a description. Inside `except`, the exception that is being handled is the default.
+    """
+    errors = current_errors.get()
+    if errors is None or errors.task is None:
+        return
+    if isinstance(error, BaseException):
+        errors.add(error, _get_stack())
+    else:
+        errors.add(None, _get_stack(), text="" if error is None else safe_str(error))
+
+
+class RecordFactory:
+    """Returns the records of the previous factory unchanged, and shows errors to the current attempt."""
+
+    count: ClassVar[int] = 0
+
+    def __init__(self, previous: Callable[..., logging.LogRecord]) -> None:
+        self.previous = previous
+
+    @classmethod
+    def install(cls) -> None:
+        """Call this before each task, because the application can replace the factory at any time."""
+        factory = logging.getLogRecordFactory()
+        if type(factory) is not cls and cls.count < _MAX_FACTORIES:  # The application may wrap ours in the same way.
+            cls.count += 1
+            logging.setLogRecordFactory(cls(factory))
+
+    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = self.previous(*args, **kwargs)
+        # makeLogRecord(), which rebuilds the records of other processes, passes no level.
+        if (record.levelno or 0) >= logging.ERROR and (errors := current_errors.get()) and errors.task is not None:
+            with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
+                errors.add_record(record)
+        return record
+
+    def __mro_entries__(self, _bases: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Support `class Record(logging.getLogRecordFactory())`."""
+        return (self.previous,)
+
+
+def _get_module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _get_stack() -> Stack:
+    """Return the stack down to the call of a logger or of `report_failure()`, without any record factories."""
+    stack = reversed(list(walk_stack(inspect.currentframe())))
+    return list(takewhile(lambda entry: _get_module(entry[0]) not in ("logging", __name__), stack))
+
+
+def _is_own_code(task: Task, stack: Stack) -> bool:
+    """Return False for what Celery, signal receivers and hooks such as `on_success` log around a task."""
+    modules = [_get_module(frame) for frame, _ in stack]
+    # The trace function logs the exception of a subtask that runs eagerly, and so has no letter of its own.
+    if modules[-1].startswith(_INFRASTRUCTURE) and modules[-1] != _TRACE_MODULE:
+        return False
+    if _TRACE_MODULE not in modules:  # Another thread has the task's context, as with asyncio.to_thread().
+        return True
+    if _SIGNAL_MODULE in modules[modules.index(_TRACE_MODULE) :]:
+        return False
+    functions = (type(task).__call__, task.run, inspect.unwrap(task.run))
+    codes = [getattr(function, "__code__", None) for function in functions]
+    return any(frame.f_code in codes for frame, _ in stack)

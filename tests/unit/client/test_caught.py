@@ -1,0 +1,226 @@
+"""Errors that a task catches, observed through Celery's real trace function."""
+
+import asyncio
+import logging
+import pickle
+import threading
+from uuid import uuid4
+
+import pytest
+from celery import Celery, current_task, signals
+from celery.app.trace import build_tracer
+from celery.exceptions import Ignore
+
+from deadletters.client import Subject, attributed, report_failure
+from deadletters.client.attempts import CAUGHT_WARNING, RESENT_WARNING, Attempt, ObservedTrace, Outcome, TraceResult
+from deadletters.client.capture import Options
+from deadletters.client.caught import RecordFactory
+
+log = logging.Logger("mail")
+log.addHandler(logging.NullHandler())
+
+
+@pytest.fixture
+def app(monkeypatch):
+    factory = logging.getLogRecordFactory()
+    monkeypatch.setattr(RecordFactory, "count", 0)
+    with Celery(set_as_current=False, fixups=[], broker="memory://") as app:
+        yield app
+    logging.setLogRecordFactory(factory)
+
+
+@pytest.fixture
+def run(app):
+    def run(function, *, is_opted_in=True, recovery=None, request=None, **options):
+        """Return the outcome that the main process receives, which is None for a plain success."""
+
+        def body():
+            return function()
+
+        task = app.tasks[app.task(body, name=str(uuid4()), shared=False, **options).name]
+        attempt = Attempt(task.name, "id", recovery, is_opted_in=is_opted_in)
+        trace = ObservedTrace(build_tracer(task.name, task, app=app), attempt, "")
+        result = trace("id", [], {}, {"id": "id", "delivery_info": {}, **(request or {})})
+        return pickle.loads(pickle.dumps(result.outcome)) if isinstance(result, TraceResult) else None
+
+    return run
+
+
+def connect():
+    raise ConnectionError("SMTP is down")
+
+
+def send(handle=lambda _: log.exception("Not sent")):
+    try:
+        connect()
+    except ConnectionError as error:
+        handle(error)
+
+
+@pytest.mark.parametrize(
+    "handle",
+    [
+        lambda _: log.exception("Not sent"),
+        lambda _: log.error("Not sent"),
+        lambda error: log.critical(error),
+        lambda _: logging.LoggerAdapter(log).error("Not sent", exc_info=False),
+        lambda _: report_failure(),
+        lambda _: report_failure("Not sent"),
+        report_failure,
+    ],
+)
+def test_a_caught_error_is_described_as_if_the_task_had_raised_it(run, handle):
+    outcome = run(lambda: send(handle))
+
+    functions = [line.split()[-1] for line in outcome.failure.trace.splitlines() if line.startswith("  File")]
+    assert (functions[0], functions[-4:]) == ("trace_task", ["body", "<lambda>", "send", "connect"])
+    assert (outcome.failure.message, outcome.warnings) == ("ConnectionError: SMTP is down", (CAUGHT_WARNING,))
+
+
+def test_the_last_error_with_an_exception_is_the_failure(run):
+    def task():
+        log.error("Cache %s", "missed", exc_info=KeyError())
+        log.error("Gave up: %s", TimeoutError("slow"))
+        log.error("Finished with errors")
+
+    failure = run(task).failure
+
+    assert failure.message == "TimeoutError: slow"
+    assert failure.detail == {"logger": "mail", "message": "Gave up: slow", "first error": "Cache missed"}
+
+
+@pytest.mark.parametrize("is_opted_in", [True, False])
+def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, is_opted_in):
+    outcome = run(lambda: (report_failure("No recipient"), send()), is_opted_in=is_opted_in)
+
+    assert (outcome.reason, outcome.failure.message) == ("failure_reported", "ReportedFailure: No recipient")
+
+
+def test_errors_outside_a_task_and_warnings_inside_it_are_ignored(run):
+    run(send)
+    send(report_failure)
+    send()
+
+    assert run(lambda: send(log.warning)) is None
+    assert run(lambda: logging.makeLogRecord({"levelno": logging.ERROR})) is None
+
+
+def test_arguments_are_formatted_only_for_a_letter_and_may_be_unprintable(run):
+    calls = []
+
+    class Unprintable:
+        def __str__(self):
+            calls.append(self)
+            raise ValueError
+
+    def task():
+        log.error("Cannot mail %s", Unprintable())
+
+    assert (run(task, is_opted_in=False), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
+    assert run(task).failure.message.startswith("LoggedError: Cannot mail %s <unprintable")
+
+
+def test_the_applications_filters_redact_the_message(run, monkeypatch):
+    monkeypatch.setattr(log, "filters", [lambda record: setattr(record, "args", ("***",)) or True])
+
+    assert run(lambda: log.error("Refused %s", "ada")).failure.message == "LoggedError: Refused ***"
+
+
+@pytest.mark.parametrize("style", ["wraps", "replaces", "subclasses"])
+@pytest.mark.parametrize("earlier_tasks", [0, 1])
+def test_the_applications_record_factory_keeps_working(run, monkeypatch, style, earlier_tasks):
+    for _ in range(earlier_tasks):
+        run(send)
+    previous = logging.LogRecord if style == "replaces" else logging.getLogRecordFactory()
+
+    class Record(previous):
+        tenant = "acme"
+
+    def factory(*args, **kwargs):
+        record = previous(*args, **kwargs)
+        record.tenant = "acme"
+        return record
+
+    logging.setLogRecordFactory(Record if style == "subclasses" else factory)
+    records = []
+    monkeypatch.setattr(log, "filters", [records.append])
+
+    assert run(lambda: log.error("Not sent")).failure.detail == {"logger": "mail"}
+    assert [(record.tenant, record.funcName, record.exc_info) for record in records] == [("acme", "<lambda>", None)]
+
+
+@pytest.mark.parametrize("name", ["task_prerun", "task_success", "task_postrun", "before_task_publish"])
+def test_errors_of_signal_receivers_are_not_the_tasks(run, app, name):
+    def receiver(**_):
+        send()
+        connect()
+
+    getattr(signals, name).connect(receiver)
+    try:
+        assert run(lambda: app.send_task("other")) is None
+    finally:
+        getattr(signals, name).disconnect(receiver)
+
+
+@pytest.mark.parametrize("hook", ["before_start", "on_success", "after_return"])
+def test_errors_of_hooks_are_not_the_tasks(run, hook):
+    assert run(int, **{hook: lambda *_: send()}) is None
+
+
+def test_errors_of_coroutines_and_eager_subtasks_are_the_tasks(run, app):
+    async def send_async():
+        send()
+
+    for task in (
+        lambda: asyncio.run(send_async()),
+        lambda: asyncio.run(asyncio.to_thread(send)),
+        app.task(send, shared=False).apply,
+        app.task(connect, shared=False).apply,
+    ):
+        assert run(task).failure.message == "ConnectionError: SMTP is down"
+
+
+def test_a_neighbour_is_not_blamed(run):
+    outcomes = []
+    neighbour = threading.Thread(target=lambda: outcomes.append(run(send)))
+
+    assert run(lambda: (neighbour.start(), neighbour.join())) is None
+    assert outcomes[0].reason == "error_logged"
+
+
+def test_a_retry_a_replacement_or_an_exception_wins(run, app):
+    assert run(lambda: (send(), current_task.retry())) == Outcome("RETRY")
+    assert run(lambda: (report_failure(), current_task.retry(throw=False))) == Outcome("RETRY")
+    assert run(lambda: (send(), current_task.replace(app.signature("other")))) == Outcome("RETRY")
+    assert run(lambda: (report_failure(), 1 / 0)).reason == "task_raised"
+
+
+def ignore():
+    send()
+    raise Ignore
+
+
+def test_ignore_does_not_hide_the_error(run):
+    assert run(ignore).reason == "error_logged"
+    assert run(ignore, is_opted_in=False) == Outcome("IGNORED")
+
+
+def test_a_task_that_sends_itself_again_has_a_warning(run):
+    assert RESENT_WARNING in run(lambda: (send(), current_task.delay())).warnings
+
+
+@pytest.mark.parametrize("fail", [send, report_failure])
+def test_only_enclosing_blocks_add_their_subjects(run, fail):
+    def task():
+        with attributed(Subject("order", "1")):
+            pass
+        with attributed(Subject("order", "2")):
+            fail()
+
+    assert run(task).failure.ids("order") == ("2",)
+
+
+@pytest.mark.parametrize("value", ["mail.*", True, [ValueError]])
+def test_the_option_must_be_a_list_of_names(value):
+    with pytest.raises(ValueError, match="fail_on_logged_error"):
+        Options(fail_on_logged_error=value)
