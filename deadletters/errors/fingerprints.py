@@ -1,11 +1,12 @@
 """Compute the fingerprint that decides which failure group a dead letter belongs to.
 
 Fingerprints are computed from the stored error text rather than from the exception, so the same rules apply to
-letters written by other languages. A stored fingerprint has one of three versions:
+letters written by other languages. A stored fingerprint has one of these versions:
 
-1. The SQL function `deadletters_error_fingerprint`. `groups.refingerprint` later replaces it with version 3.
-2. A hash of the cause and reason, for letters without an error text. SQL and Python compute the same value.
-3. The rules in this module, `stack_traces` and `normalize`. Changing them requires a new `VERSION`.
+1. The SQL function `deadletters_error_fingerprint`. `groups.refingerprint` later replaces it with `VERSION`.
+2. A hash of the cause and reason, which SQL computes for letters without an error text.
+3. The rules of release 0.1.0.
+4. The rules in this package. Changing them requires a new `VERSION`.
 """
 
 import json
@@ -17,12 +18,13 @@ from django.utils.text import capfirst
 from deadletters.common.text import escape_controls
 from deadletters.errors.normalize import normalize_message
 from deadletters.errors.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
+from deadletters.errors.statements import normalize_statement
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_text
 
 SQL_VERSION = 1
 CAUSE_VERSION = 2
-VERSION = 3
+VERSION = 4
 
 CUSTOM_KEY = "error_fingerprint"
 """The failure detail with which a handler chooses the group: `with attributed(error_fingerprint="bank-down")`."""
@@ -37,6 +39,7 @@ class Fingerprint:
 
     Attributes:
         value: 16 hexadecimal characters.
+        site: Like `value`, but without the text of the failing line, so that it survives an edit of that line.
         title: The exception type and error code, or else the pattern. Never empty.
         pattern: The message with placeholders for its variable data.
         message: The first line of the message, not masked.
@@ -44,6 +47,7 @@ class Fingerprint:
     """
 
     value: str
+    site: str
     version: int
     title: str
     pattern: str
@@ -51,16 +55,19 @@ class Fingerprint:
     location: str = ""
 
 
-def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, custom_key: object = None) -> Fingerprint:
+def compute_fingerprint(
+    error_text: str | None, *, cause: str, reason: int, message_type: str = "", custom_key: object = None
+) -> Fingerprint:
     """Fingerprint a failure. Never raises.
 
-    The value depends on exception types, error codes and application frames. It ignores line numbers, library
-    frames and installation paths. The message pattern counts only if there is no application frame.
+    The value depends on exception types, error codes, application frames and the failing line. It ignores line numbers,
+    library frames and installation paths. The message pattern counts only if there is no application frame.
 
     Args:
         error_text: The stored message and stack trace. If it is blank, `cause` and `reason` are used instead.
         cause: Why the message was dead-lettered, a `Cause` value.
         reason: A `FailureReason` value.
+        message_type: The task name or message type, which counts only if there is no application frame.
         custom_key: The handler's `CUSTOM_KEY` detail, a string or a list. If given, it alone determines the value.
     """
     text = clean_error_text(error_text or "")
@@ -70,9 +77,11 @@ def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, cust
     custom_value = _hash(f"custom:{mask_text(custom_key)}") if custom_key else None
 
     if not text.strip():
+        value = custom_value or _hash(f"cause:{cause}:{reason}:{mask_text(message_type)}")
         return Fingerprint(
-            value=custom_value or cause_fingerprint(cause, reason),
-            version=VERSION if custom_value else CAUSE_VERSION,
+            value=value,
+            site=value,
+            version=VERSION,
             title=_describe_cause(cause, reason),
             pattern="no reason recorded" if error_text is None else "an empty reason",
         )
@@ -88,12 +97,14 @@ def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, cust
     # A sorted set, because the members of an exception group vary in order and number.
     parts = [*_get_signature(primary), *sorted({" ".join(_get_signature(exception)) for exception in chain})]
     if not location:
-        parts.append(pattern.key)
+        parts += pattern.key, mask_text(message_type)
+    statements = sorted({normalize_statement(exception.source) for exception in chain if exception.source})
     if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
         primary, pattern = headline, normalize_message(headline.message)
     title = primary.type.rpartition(".")[2] + (f" [{primary.code}]" if primary.code else "")
     return Fingerprint(
-        value=custom_value or _hash("\n".join(parts)),
+        value=custom_value or _hash("\n".join([*parts, *statements])),
+        site=custom_value or _hash("\n".join(parts)),
         version=VERSION,
         title=(title or pattern.text or _describe_cause(cause, reason))[:MAX_TITLE_LENGTH],
         pattern=pattern.text,
@@ -103,7 +114,7 @@ def compute_fingerprint(error_text: str | None, *, cause: str, reason: int, cust
 
 
 def cause_fingerprint(cause: str, reason: int) -> str:
-    """Return the fingerprint of a letter without an error text. Must match `sql/fingerprints.sql`."""
+    """Return the version 2 fingerprint of a letter without an error text. Must match `sql/fingerprints.sql`."""
     return _hash(f"cause:{cause}:{reason}")
 
 

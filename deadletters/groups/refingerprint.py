@@ -58,7 +58,7 @@ def refingerprint(limit: int = 5_000, seconds: float = 15) -> int:
     pending: QuerySet[Any] = (
         DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
         .annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"))
-        .only("error_text", "error_fingerprint", "cause", "failure_reason", "occurrence_count")
+        .only("error_text", "error_fingerprint", "message_type", "cause", "failure_reason", "occurrence_count")
         .order_by("pk")
     )
     updated = 0
@@ -70,7 +70,11 @@ def refingerprint(limit: int = 5_000, seconds: float = 15) -> int:
         moves: defaultdict[tuple[Any, FingerprintKey], list[DeadLetter]] = defaultdict(list)
         for letter in letters:
             fingerprint = compute_fingerprint(
-                letter.error_text, cause=letter.cause or "", reason=letter.failure_reason, custom_key=letter.custom_key
+                letter.error_text,
+                cause=letter.cause or "",
+                reason=letter.failure_reason,
+                message_type=letter.message_type,
+                custom_key=letter.custom_key,
             )
             moves[letter.error_fingerprint, (fingerprint.value, fingerprint.version)].append(letter)
             if time.monotonic() >= deadline:

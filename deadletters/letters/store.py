@@ -218,7 +218,9 @@ def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
 def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
     text = message.failure.text if message.failure else None
     custom_key = message.failure.detail.get(CUSTOM_KEY) if message.failure else None
-    fingerprint = compute_fingerprint(text, cause=message.cause, reason=message.reason, custom_key=custom_key)
+    fingerprint = compute_fingerprint(
+        text, cause=message.cause, reason=message.reason, message_type=message.message_type, custom_key=custom_key
+    )
     return {
         "dead_letter_id": str(uuid7()),
         "source_id": str(message.source_id),
@@ -236,7 +238,9 @@ def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
 
 def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
     reason = FailureReason.SERIALIZATION_ERROR
-    fingerprint = compute_fingerprint(message.failure.text, cause=Cause.UNREADABLE, reason=reason)
+    fingerprint = compute_fingerprint(
+        message.failure.text, cause=Cause.UNREADABLE, reason=reason, message_type=message.message_type
+    )
     return {
         "dead_letter_id": str(uuid7()),
         "source_id": str(message.message_id),

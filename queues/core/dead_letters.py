@@ -46,6 +46,7 @@ class FailedMessage:
     generation: str
     lease_token: UUID
     blocks_stream: bool = False
+    message_type: str = ""
 
 
 class MessageIdentity(NamedTuple):

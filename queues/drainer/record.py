@@ -142,6 +142,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
     message = FailedMessage(
         source=delivery.lease.queue.source,
         source_id=delivery.row.message_id,
+        message_type=delivery.row.message_type,
         cause=result.cause,
         reason=result.reason,
         failure=result.failure,

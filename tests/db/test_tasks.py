@@ -58,7 +58,7 @@ def test_periodic_tasks_upgrade_fingerprints_and_delete_old_trends():
     tasks.cleanup()
 
     letter.refresh_from_db()
-    assert letter.error_fingerprint_version == 3
+    assert letter.error_fingerprint_version == 4
     assert not GroupHour.objects.filter(hour__lt=timezone.now() - timedelta(days=90)).exists()
 
 

@@ -27,7 +27,7 @@ def format_exception(exception_line: str, *frames: str, first_line: int = 10) ->
     lines = [HEADER] if frames else []
     for index, frame in enumerate(frames):
         file, _, function = frame.rpartition(":")
-        lines += [f'  File "{file}", line {first_line + 7 * index}, in {function}', f"    call({index})", "    ~~~~^^"]
+        lines += [f'  File "{file}", line {first_line + 7 * index}, in {function}', "    call(0)", "    ~~~~^^"]
     return "\n".join([*lines, exception_line])
 
 

@@ -136,7 +136,7 @@ class RowBuilder:
         if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
             failed_at = message.failed_at.astimezone(UTC)  # Python allows larger offsets than PostgreSQL.
         return {
-            "message_type": self.excerpt(message.type, MAX_TYPE_LENGTH) or "unknown",
+            "message_type": self.get_type(message),
             "generation": self.excerpt(mask_tokens(message.build), MAX_BUILD_LENGTH),
             "destination": destination,
             "stream_id": uuid5(NAMESPACE, json.dumps([name, message.stream])) if message.stream else None,
@@ -155,10 +155,14 @@ class RowBuilder:
             "fingerprint_version": fingerprint.version,
         }
 
+    def get_type(self, message: ImportedMessage) -> str:
+        return self.excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"
+
     def prepare_failure(self, message: ImportedMessage) -> tuple[Failure, Fingerprint]:
         """Escape, truncate and fingerprint a failure, as the drainer does for our own exceptions."""
         original, limits = message.failure or Failure(message=""), DEFAULT_LIMITS
-        key = (original.message, original.trace, repr(original.detail), message.failure_reason)
+        message_type = self.get_type(message)
+        key = (message_type, original.message, original.trace, repr(original.detail), message.failure_reason)
         if key not in self.errors:
             detail_limit = SizeLimit(characters=limits.detail, items=limits.detail_items, depth=limits.detail_depth)
             failure = Failure(
@@ -168,7 +172,11 @@ class RowBuilder:
             )
             custom_key = failure.detail.get(CUSTOM_KEY)
             fingerprint = compute_fingerprint(
-                failure.text, cause=Cause.IMPORTED, reason=message.failure_reason, custom_key=custom_key
+                failure.text,
+                cause=Cause.IMPORTED,
+                reason=message.failure_reason,
+                message_type=message_type,
+                custom_key=custom_key,
             )
             self.errors[key] = failure, fingerprint
         failure, fingerprint = self.errors[key]

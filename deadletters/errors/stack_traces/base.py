@@ -26,12 +26,14 @@ class ParsedException:
         code: An error code such as a SQLSTATE, or "".
         message: The first line of the message.
         frames: Distinct application frames without line numbers, innermost first.
+        source: The lines that a Python traceback prints below the first of those frames.
     """
 
     type: str = ""
     code: str = ""
     message: str = ""
     frames: Sequence[str] = ()
+    source: str = ""
 
 
 def parse_exception_line(line: str, *, expect_type: bool = False) -> ParsedException:

@@ -42,6 +42,7 @@ class Frame(NamedTuple):
 
     file: str
     function: str
+    source: list[str]
 
 
 def parse(lines: Sequence[str]) -> list[ParsedException]:
@@ -61,7 +62,7 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     start = next((index for index, line in enumerate(lines) if HEADER.match(line)), len(lines))
     stacks = _read_stacks(lines[start:] if start < len(lines) else lines[1:])
     package = _find_application_package([frame.file for _, frames in stacks for frame in frames])
-    chain = [with_frames(exception, _application_frames(frames, package), MAX_FRAMES) for exception, frames in stacks]
+    chain = [_locate(exception, frames, package) for exception, frames in stacks]
     if start == 0:
         return chain or [ParsedException(message=_first_nonblank(lines[1:]))]
 
@@ -70,7 +71,7 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     if not summary.message.strip():
         summary = replace(summary, message=_first_nonblank(lines[1:start]))
     if chain and (chain[0].type, chain[0].code) == (summary.type, summary.code):
-        return [replace(summary, frames=chain[0].frames), *chain[1:]]
+        return [replace(summary, frames=chain[0].frames, source=chain[0].source), *chain[1:]]
     if chain and not summary.type:
         return chain
     return [summary, *chain]
@@ -140,9 +141,11 @@ def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame
             if frames is None and after_truncation:
                 frames = []
             if frames is not None:
-                frames.append(Frame(match["file"], match["function"].strip()))
+                frames.append(Frame(match["file"], match["function"].strip(), []))
         elif _INNER_FOLLOWS.match(line):
             frames = []
+        elif frames and line.startswith("    "):
+            frames[-1].source.append(line)
         elif frames is not None and line.strip() and not line.startswith(("  ", "… (")):
             # Ignore the partial stack of an inner exception: how much of it survives depends on message lengths.
             if not after_truncation or not sections[-1]:
@@ -159,16 +162,22 @@ def _find_application_package(files: Sequence[str]) -> str | None:
     return next((match["package"] for match in matches if match and match["package"] != "queues"), None)
 
 
-def _application_frames(frames: Sequence[Frame], package: str | None) -> Iterable[str]:
-    """Yield "directory/file:function" for each application frame, innermost first."""
-    for file, function in reversed(frames):
-        if function in _COMPREHENSIONS:
-            continue
-        if _LIBRARY_PATH.search(file):
-            match = _PACKAGE_PATH.match(file)
-            if match is None or match["package"] != package:
-                continue
-        yield f"{'/'.join(split_path(file)[-2:])}:{function.rpartition('<locals>.')[2]}"
+def _locate(exception: ParsedException, frames: Sequence[Frame], package: str | None) -> ParsedException:
+    """Add "directory/file:function" for each application frame, and the source of the innermost one."""
+    frames = [frame for frame in reversed(frames) if is_application_file(frame.file, package)]
+    names = (
+        f"{'/'.join(split_path(file)[-2:])}:{function.rpartition('<locals>.')[2]}"
+        for file, function, _ in frames
+        if function not in _COMPREHENSIONS
+    )
+    return (
+        with_frames(replace(exception, source="\n".join(frames[0].source)), names, MAX_FRAMES) if frames else exception
+    )
+
+
+def is_application_file(file: str, package: str | None) -> bool:
+    match = _PACKAGE_PATH.match(file)
+    return match["package"] == package if match else not _LIBRARY_PATH.search(file)
 
 
 def _first_nonblank(lines: Iterable[str]) -> str:

@@ -311,7 +311,7 @@ def _dead_letter(
         )
         for attempt in range(1, attempts + 1)
     )
-    fingerprint = compute_fingerprint(failure.text, cause=cause, reason=reason)
+    fingerprint = compute_fingerprint(failure.text, cause=cause, reason=reason, message_type=incident.message_type)
     move = {
         "dead_letter_id": str(uuid4()),
         "source_id": str(message_id),

@@ -90,7 +90,7 @@ def test_fingerprints_are_compared_at_the_same_version():
 
     move_with_store(source_id, Failure(message="Boom: order 18"))
 
-    assert DeadLetter.objects.get().error_fingerprint_version == 3
+    assert DeadLetter.objects.get().error_fingerprint_version == 4
     assert Occurrence.objects.get(number=1).outcome == "failed_again"
 
 

@@ -204,7 +204,9 @@ def _build_group(number: int, sample: SampleError, is_temporary: bool, random: R
         max_age = random.choice((random.uniform(0.002, 0.04), random.uniform(0.04, 0.98)))
         min_age = 0.0 if random.random() < 0.3 else max_age * random.uniform(0.3, 0.97)
     text = None if sample.error is None else sample.error.replace(NUMBER_PLACEHOLDER, "100001")
-    fingerprint = compute_fingerprint(text, cause=sample.cause, reason=int(sample.reason))
+    fingerprint = compute_fingerprint(
+        text, cause=sample.cause, reason=int(sample.reason), message_type=sample.message_type
+    )
     return SampleGroup(
         number=number,
         sample=sample,

@@ -1,0 +1,60 @@
+"""Reduce the source lines of a Python frame to a form that reformatting does not change.
+
+The lines can be an incomplete statement, or use a newer syntax than this process, so `ast` cannot read them.
+"""
+
+import re
+
+from queues.masking.text import mask_text
+
+MAX_SOURCE_LENGTH = 4_000
+
+_CARETS = re.compile(r"^( *)[~^]+$", re.MULTILINE)
+_TOKEN = re.compile(
+    r"""\#.* | \.\.\.<\d+[ ]lines>\.\.\.
+        | [bBfFrRuU]{0,2}(?P<quote>"{3}|'{3}|["'])(?P<string>(?s:\\.|(?!(?P=quote)).)*+)(?P=quote)?
+        | (?P<code>\w+|[^\s\\])""",
+    re.VERBOSE,
+)
+_QUOTE = re.compile(r"""\\?["']""")
+_OPTIONAL = re.compile(r"[\s(),]|:$")
+
+
+def normalize_statement(source: str) -> str:
+    """Return a statement without its secrets, layout and comments, and with the position of the item that failed."""
+    source = source[:MAX_SOURCE_LENGTH]
+    tokens = _split_tokens(_CARETS.sub("", source))
+    # Adjacent strings are joined. The names are added because a mask can cover code, as in `token = load()`.
+    masked = mask_text("".join(tokens).replace('""', "").replace(",", ", "))
+    names = filter(str.isidentifier, tokens)
+    return " ".join([_OPTIONAL.sub("", masked), *names, *map(str, _find_failing_item(source))])
+
+
+def _split_tokens(source: str) -> list[str]:
+    tokens: list[str] = []
+    for match in _TOKEN.finditer(source):
+        if match["quote"]:
+            tokens.append('"{}"'.format(_QUOTE.sub("'", match["string"])))
+        elif code := match["code"]:
+            if tokens and tokens[-1] == "," and code in ")]}":
+                tokens.pop()
+            elif tokens and tokens[-1].isidentifier() and code.isidentifier():
+                tokens.append(" ")
+            tokens.append(code)
+    return tokens
+
+
+def _find_failing_item(source: str) -> list[int]:
+    """Count the commas before the carets, in each open bracket. This tells apart the lines of a long call or dict."""
+    if not (carets := _CARETS.search(source)):
+        return []
+    earlier_lines, _, line = source[: carets.start()].removesuffix("\n").rpartition("\n")
+    commas: list[int] = []
+    for symbol in _split_tokens(f"{earlier_lines}\n{line[: len(carets[1])]}"):
+        if symbol in "([{":
+            commas.append(0)
+        elif commas and symbol in ")]}":
+            commas.pop()
+        elif commas and symbol == ",":
+            commas[-1] += 1
+    return [count for count in commas if count]
