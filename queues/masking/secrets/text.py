@@ -8,6 +8,7 @@ from queues.masking.secrets.names import Kind, Names
 from queues.masking.secrets.values import (
     is_diagnosis,
     is_empty,
+    is_error_code,
     is_known_word,
     is_plain_word,
     is_secret_string,
@@ -93,7 +94,25 @@ _LIKE_PASSWORD = re.compile(r"(?!\d{4}-\d\d|v?\d+\.\d|\d+[a-z]{1,4}\Z|\w+=|.*@.*
 _QUOTED_PASSWORD = re.compile(r"""[A-Za-z]?\\*+['"][^\s,:)].*['"]""")
 _USER_AND_PASSWORD = re.compile(r"[\w.@-]++:(?!//)\S{4,}+")
 _SENTENCE = re.compile(r"""[A-Za-z][a-z/'-]{0,14}+[.:]? [A-Za-z"/][a-z']*+(?![\w=+-])|[45]\d\d [A-Z]""")
-_FAILED_ACTION = re.compile(r"(?:failed to|unable to|cannot|could not|error) \w++ (?:(?!with|using)\w++ )?\Z", re.I)
+_FAILED_ACTION = re.compile(
+    r"(?:failed to|unable to|cannot|can't|could not|couldn't|error) \w++ (?:(?!with|using)\w++ ){0,2}\Z", re.IGNORECASE
+)
+_ERROR_CODE = re.compile(
+    r"""
+    (?: error= | ['"(\[] | \(['"] (?= \w++:[ ] ) )?
+    (?P<code> [a-z]\w*+ (?> [./-][a-z]\w*+ )*+ )
+    (?: (?<=error)\( | (?<=exception)\( | [.,:;'")\]}]*+ (?: \s | \Z ) )
+    """,
+    _FLAGS,
+)
+# How Microsoft's sign-in, OSError and requests start their messages, and the body of an error response.
+_ERROR_START = re.compile(
+    r"""
+      AADSTS\d{5,7}\b | \[ (?:Errno|WinError|SSL:) [ ] | <Response[ ] | \('Connection[ ]
+    | (?:b')? \{ [ ]? \\?['"] (?: ok['"]:[ ]?[Ff]alse | (?:errors?|error_description|detail) \\?['"]: )
+    """,
+    re.VERBOSE,
+)
 _NOT_A_TOKEN = re.compile(r"""['"]?[^\w\s\[{(|>'"]{0,3}|[45]\d\d""")  # Punctuation, or an HTTP status
 
 # Source code in a traceback
@@ -221,6 +240,8 @@ def _find_assigned_value(text: str, name: str, kind: Kind, before: str, separato
         return None
     if is_label and operator != ":" and _is_message(name, kind, before, line):
         return _find_in_prose(text, name, Kind.TOKEN, start)
+    if is_label and operator != ":" and (error := _match_error(name, kind, before, line)):
+        return _find_in_prose(text, name, Kind.TOKEN, start + error.end()) if error[0].endswith(" ") else None
     if (message := _FIRST_MESSAGE.match(line)) and " " in message[1] and is_diagnosis(message[1].strip("\\'\"")):
         return None
     value = _VALUE.match(text, start)
@@ -253,8 +274,23 @@ def _is_message(name: str, kind: Kind, before: str, line: str) -> bool:
         return name.lower() == "secret" and rest.startswith(("not found", "does not exist"))
     if is_known_word(word) or (_NOT_A_TOKEN.fullmatch(word) and kind is Kind.TOKEN):
         return True
-    follows_word = name.isalpha() and before[-2:-1].isalpha() and before.endswith(" ")
-    return follows_word and is_plain_word(word) and not word.isdigit()
+    return name.isalpha() and _ends_with_word(before) and is_plain_word(word) and not word.isdigit()
+
+
+def _match_error(name: str, kind: Kind, before: str, line: str) -> re.Match[str] | None:
+    """Match the start of another program's error after "name: ", as in "cannot refresh token: invalid_grant"."""
+    if name.lower().endswith("cookie"):
+        return None
+    if kind is Kind.PASSWORD:  # "Cannot read secret" is about a secret store, which has error codes of its own.
+        is_expected = name.lower() in ("secret", "secrets") and bool(_FAILED_ACTION.search(before))
+    else:
+        is_expected = bool(_FAILED_ACTION.search(before)) or (name.isalpha() and _ends_with_word(before))
+    match = _ERROR_CODE.match(line)
+    return match if match and is_error_code(match["code"], kind, is_expected=is_expected) else _ERROR_START.match(line)
+
+
+def _ends_with_word(before: str) -> bool:
+    return before[-2:-1].isalpha() and before.endswith(" ")
 
 
 def _is_source_code(text: str, name: str, before: str, separator: re.Match[str], line: str) -> bool:

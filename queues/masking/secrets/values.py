@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from queues.masking.secrets.names import MAX_NAME_LENGTH, Kind, to_set
+from queues.masking.secrets.names import MAX_NAME_LENGTH, Kind, split_name, to_set
 
 # Words that say what is wrong with a secret.
 _DIAGNOSES = to_set("""
@@ -13,6 +13,7 @@ _DIAGNOSES = to_set("""
     incorrect insufficient invalid isn't least locked long malformed mandatory maximum minimum mismatch mismatched
     missing must needed no not ok outdated refused rejected required revoked short should stale timed timeout too
     unable unauthenticated unauthorized unavailable unexpected unknown unrecognized unset unsupported valid weak wrong
+    blacklisted entirely longer ratelimited shorter suspended throttled throttling unreachable
 """)
 # Other words with which an error message starts.
 _OPENERS = to_set("""
@@ -21,6 +22,13 @@ _OPENERS = to_set("""
     please request required scheme signature string that the this token tokens type user validation value verification
     was were will your
 """)
+# An error code has a word that says what went wrong. Its other words are often `_CODE_WORDS`.
+_PROBLEMS = (_DIAGNOSES - {"ok", "valid"}) | to_set("blocked declined down enforced exception limited pending reused")
+_CODE_WORDS = _PROBLEMS | _OPENERS | to_set("""
+    account allowed api audience authed client code common consent decryption exist found grant id interaction internal
+    issuer limit login many match quota rate refresh requests resource scope secret server service session slow such
+    temporarily valid
+""")  # fmt: skip
 _SCHEMES = frozenset({"anonymous", "apikey", "basic", "bearer", "digest", "jwt", "oauth", "oauth2", "sso"})
 
 _EMPTY = re.compile(
@@ -33,6 +41,7 @@ _EMPTY = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _PLAIN_WORD = re.compile(r"[A-Za-z][a-z']{0,14}|[A-Z]{1,15}|\d{1,3}")
+_ERROR_CLASS = re.compile(r"(?:[a-z_\d]++\.)*+[A-Z][A-Za-z\d]{2,60}(?<!And)(?:Error|Exception)")
 _COUNT_NAME = re.compile(r"tokens\W*+\Z", re.IGNORECASE)
 _COUNT = re.compile(r"\d[\d,.]{0,11}(?:/\w{1,9})?")
 _CHANGE_OF_CLASS = re.compile(r"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")
@@ -65,6 +74,22 @@ def is_diagnosis(text: str) -> bool:
             if word.lower() in _DIAGNOSES:
                 return True
     return False
+
+
+def is_error_code(text: str, kind: Kind, *, is_expected: bool) -> bool:
+    """Return True for a name such as `invalid_grant`, `AccessDenied` or `NoCredentialsError`.
+
+    A password such as `bad_wolf` has the same form. So every word must be known, unless the text around it makes an
+    error `is_expected`.
+    """
+    if _ERROR_CLASS.fullmatch(text):
+        return True
+    words = split_name(text)
+    if len(words) < 2 or _PROBLEMS.isdisjoint(words) or not all(map(str.isalpha, words)) or looks_generated(text):
+        return False
+    if kind is Kind.PASSWORD and not is_expected and words[-1] in ("password", "secret"):
+        return False
+    return is_expected or _CODE_WORDS.issuperset(words)
 
 
 def looks_generated(text: str) -> bool:
