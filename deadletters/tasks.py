@@ -9,7 +9,7 @@ from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
 from deadletters.alerts.services import check_rules
-from deadletters.connectors import Connector, workers
+from deadletters.connectors import Connector, task_counts, workers
 from deadletters.connectors.importing import importer
 from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors
@@ -171,11 +171,12 @@ def check_alerts() -> None:
 
 
 def cleanup() -> None:
-    """Delete old trend data, idempotency keys, successes and workers, and age the state of new groups."""
+    """Delete old trend data, idempotency keys, successes, workers and counts, and age the state of new groups."""
     rollup.cleanup()
     IdempotencyKey.objects.expired().delete()
     MessageSuccess.objects.expired().delete()
     workers.delete_old_workers()
+    task_counts.delete_old_counts()
 
 
 @queues_task(name=DISPATCHER.task)

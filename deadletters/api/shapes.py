@@ -48,6 +48,18 @@ REPORT_OUTCOME = Shape(
     "ReportOutcome", dead_letter_id=Id(), outcome=Choice({each.value: each for each in ImportOutcome})
 )
 
+_LOGGING_TASK = Shape("LoggingTask", task=Masked(), returns=Integer(), last_reported_at=Time())
+_LOGGED_ERRORS = Shape("LoggedErrors", tasks=List(Nested(_LOGGING_TASK)), more_tasks=Integer(), opt_in=Text())
+_SOURCE = Shape(
+    "Source",
+    name=Text(),
+    health=Text(),
+    workers_without_counts=Integer(lambda row: row.summary and row.summary.uncounted, null=True),
+    logged_errors=Nested(_LOGGED_ERRORS, "logged_errors.value", null=True),
+    truncated=Boolean(lambda row: bool(row.logged_errors.error), help_text="`logged_errors` could not be loaded."),
+)
+SOURCE_LIST = Shape("SourceList", results=List(Nested(_SOURCE)))
+
 LETTER_PAGE = _paginate(
     Shape("LetterRow", **export_letters.LETTER_ROW.fields, version=Integer("row_version")),
     skipped=List(Choice(Omission), "skipped_messages", help_text="Why `truncated` is true."),

@@ -28,6 +28,7 @@ endpoints = [
     path("runs/<uuid:run_id>/end-wait/", views.RunEndWait.as_view(), name="run_end_wait"),
     path("runs/<uuid:run_id>/stop/", views.RunStop.as_view(), name="run_stop"),
     path("audit/", views.AuditList.as_view(), name="audit_list"),
+    path("sources/", views.SourceList.as_view(), name="source_list"),
     path("sources/<str:source>/letters/", views.SourceLetters.as_view(), name="source_letters"),
     path("receipts/", views.Receipts.as_view(), name="receipts"),
     path("worker/records/", workers.Records.as_view(), name="worker_records"),

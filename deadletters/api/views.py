@@ -49,6 +49,7 @@ from deadletters.recovery.waits import get_wait
 from deadletters.reports import export_queries
 from deadletters.reports.export_letters import NOTE, serialize_detail
 from deadletters.reports.export_records import GROUP, RUN, RUN_STATUS, serialize_group
+from deadletters.reports.sources import get_sources
 from deadletters.subjects import listing as subjects
 from deadletters.subjects.queries import get_subject_key
 from queues.core.exceptions import PayloadUnreadable
@@ -298,6 +299,13 @@ class AuditList(Endpoint):
         """
         page = audit_queries.get_page(filters, user=request.user, now=timezone.now())
         return shapes.AUDIT_PAGE.serialize(page)
+
+
+class SourceList(Endpoint):
+    @Operation(id="list_sources", response=shapes.SOURCE_LIST)
+    def get(self, _request: Request) -> JSON:
+        """List the sources, with the tasks that logged an error and returned in the last 7 days, without a letter."""
+        return shapes.SOURCE_LIST.serialize(results=get_sources(timezone.now()))
 
 
 class SourceLetters(Endpoint):

@@ -39,6 +39,7 @@ from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
 from deadletters.conf import conf
 from deadletters.connectors.importing.records import read_fields, read_uuid
 from deadletters.connectors.remote import batches, claims, tokens
+from deadletters.connectors.task_counts import COUNT_FIELDS
 from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf as queues_conf
@@ -61,8 +62,9 @@ _upload_ended = threading.Condition()
 
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id"], str),
-    **dict.fromkeys(["destinations", "brokers", "warnings"], list),
-    **dict.fromkeys(["spooled", "refused", "dropped"], int),
+    **dict.fromkeys(["destinations", "brokers", "warnings", "fail_on_logged_error"], list),
+    **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence"], int),
+    "task_counts": dict,
     "is_stopped": bool,
 }
 
@@ -208,6 +210,9 @@ class Heartbeat(serializers.Serializer):
     refused = IntegerField(required=False)
     dropped = IntegerField(required=False)
     warnings = ListField(child=CharField(), required=False)
+    task_counts = DictField(child=DictField(child=IntegerField()), required=False, help_text="New outcomes by task.")
+    counts_sequence = IntegerField(required=False, help_text="The counts are added only if this number has grown.")
+    fail_on_logged_error = ListField(child=CharField(), required=False)
     is_stopped = BooleanField(required=False)
 
 
@@ -274,9 +279,18 @@ def _parse(
         raise ParseError(_("The body must be a JSON object."))
     try:
         fields = read_fields(values, types, required) | {name: read_uuid(values, name) for name in ids}
+        if fields.get("task_counts"):
+            fields["task_counts"] = _read_counts(fields)
     except ValueError as error:
         raise ValidationError(str(error)) from error
     for name, value in fields.items():
         if isinstance(value, list) and not all(isinstance(item, str) for item in value):
             raise ValidationError(_('"%(name)s" must be an array of strings') % {"name": name})
     return fields
+
+
+def _read_counts(status: Mapping[str, Any]) -> dict[str, dict[str, int]]:
+    counts, types = status["task_counts"], dict.fromkeys(COUNT_FIELDS, int)
+    if "counts_sequence" not in status or not all(isinstance(values, dict) for values in counts.values()):
+        raise ValueError('"task_counts" needs "counts_sequence", and an object for each task')
+    return {name: read_fields(values, types) for name, values in counts.items()}

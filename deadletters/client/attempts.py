@@ -31,6 +31,7 @@ from kombu.exceptions import EncodeError, OperationalError
 
 from deadletters.client.caught import CaughtErrors, RecordFactory, current_errors
 from deadletters.client.chords import avoid_second_count
+from deadletters.client.error_classes import list_error_classes
 from deadletters.client.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
@@ -77,20 +78,23 @@ class Outcome:
     reason: SourceReason = SourceReason.TASK_RAISED
     warnings: tuple[str, ...] = ()
     has_logged_error: bool = False
+    error_classes: tuple[str, ...] = ()
+    """The result of `list_error_classes` for the exception of a failure."""
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
         reason = next((_REASONS[base] for base in type(error).__mro__ if base in _REASONS), SourceReason.TASK_RAISED)
-        return cls(states.FAILURE, attribution(error), reason, warnings)
+        return cls(states.FAILURE, attribution(error), reason, warnings, error_classes=list_error_classes(error))
 
     def dump(self) -> str:
         failure = self.failure and [self.failure.text, self.failure.structure()]
-        return json.dumps([self.state, failure, self.reason, self.warnings])
+        return json.dumps([self.state, failure, self.reason, self.warnings, self.error_classes])
 
     @classmethod
     def load(cls, text: str) -> "Outcome":
-        state, failure, reason, warnings = json.loads(text)
-        return cls(state, failure and Failure.from_stored(*failure), SourceReason(reason), tuple(warnings))
+        state, failure, reason, warnings, classes = json.loads(text)
+        failure = failure and Failure.from_stored(*failure)
+        return cls(state, failure, SourceReason(reason), tuple(warnings), error_classes=tuple(classes))
 
 
 @dataclass
@@ -100,6 +104,7 @@ class Attempt:
     Attributes:
         retries: The number of earlier attempts.
         is_opted_in: The task matches the option `fail_on_logged_error`.
+        excluded_errors: The names of the exception classes that make no letter.
         published: The `retries` header of each message that was published with the task's name, by its ID.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
             while it handles a lost connection has one for all its life.
@@ -110,6 +115,7 @@ class Attempt:
     recovery: Recovery | None
     retries: int = 0
     is_opted_in: bool = False
+    excluded_errors: frozenset[str] = frozenset()
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
@@ -118,7 +124,7 @@ class Attempt:
     def observe(self) -> Iterator[None]:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
-        previous_errors = current_errors.set(CaughtErrors(self.is_opted_in, self.earlier_error))
+        previous_errors = current_errors.set(CaughtErrors(self.is_opted_in, self.earlier_error, self.excluded_errors))
         try:
             yield
         finally:
@@ -307,7 +313,8 @@ def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> 
         return Outcome(state, has_logged_error=has_logged_error)
     reason = SourceReason.ERROR_LOGGED if errors.chosen.record else SourceReason.FAILURE_REPORTED
     warnings = (CAUGHT_WARNING, RESENT_WARNING) if attempt.published else (CAUGHT_WARNING,)
-    return Outcome(states.FAILURE, errors.describe(errors.chosen), reason, warnings, has_logged_error=has_logged_error)
+    failure, classes = errors.describe(errors.chosen), list_error_classes(errors.chosen.error)
+    return Outcome(states.FAILURE, failure, reason, warnings, has_logged_error=has_logged_error, error_classes=classes)
 
 
 def _find_first_error(error: BaseException) -> BaseException:

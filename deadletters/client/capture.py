@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
+from functools import cached_property
 from json import JSONDecodeError
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,8 @@ from kombu.exceptions import ContentDisallowed, SerializerNotInstalled
 from kombu.message import Message
 
 from deadletters.client.brokers import describe_broker
+from deadletters.client.counts import TaskCounter
+from deadletters.client.error_classes import is_error_class, name_classes
 from deadletters.client.messages import (
     ARGUMENT_HEADERS,
     CELERY_FORMAT,
@@ -71,7 +74,8 @@ class Options:
     """The options of both `connect()` and the Celery connector. An invalid one raises ValueError.
 
     Attributes:
-        exclude: Names of tasks that are not captured. `*` matches any text.
+        exclude: Names of tasks that are not captured, in which `*` matches any text. Also exception classes, or their
+            dotted paths, that make no letter.
         fail_on_logged_error: Names of tasks that get a letter if they log an error and return. `*` matches any text.
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
@@ -79,7 +83,7 @@ class Options:
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
     """
 
-    exclude: Sequence[str] = ()
+    exclude: Sequence[str | type[BaseException]] = ()
     fail_on_logged_error: Sequence[str] = ()
     shutdown_seconds: float = 25
     broker_aliases: Sequence[str] = ()
@@ -87,7 +91,12 @@ class Options:
     report_arguments: bool = True
 
     def __post_init__(self) -> None:
-        for name in ("exclude", "fail_on_logged_error", "broker_aliases"):
+        if not isinstance(self.exclude, list | tuple):
+            raise ValueError("exclude must be a list of task names and exception classes.")  # noqa: TRY004
+        for value in self.exclude:
+            if not isinstance(value, str) and not is_error_class(value):
+                raise ValueError(f"exclude takes task names and exception classes, not {value!r}.")
+        for name in ("fail_on_logged_error", "broker_aliases"):
             values = getattr(self, name)
             if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
                 raise ValueError(f"{name} must be a list of strings.")
@@ -121,12 +130,22 @@ class Capture:
         self.options = options
         self.tasks_with_own_strategy: set[str] = set()
         self.find_spools = find_spools
+        self.counter = TaskCounter()
         self.uncertain_spools: list[Path] = []
         self.started_at = time.time()
         self.wakeup = threading.Event()
 
     def is_excluded(self, task_name: str) -> bool:
-        return any(fnmatchcase(task_name, pattern) for pattern in ("deadletters.*", *self.options.exclude))
+        patterns = (value for value in self.options.exclude if isinstance(value, str))
+        return any(fnmatchcase(task_name, pattern) for pattern in ("deadletters.*", *patterns))
+
+    def get_excluded_errors(self, recovery: Recovery | None) -> frozenset[str]:
+        """Name the exception classes that make no record. A recovery has none, because its letter needs an outcome."""
+        return frozenset() if recovery else self._excluded_errors
+
+    @cached_property
+    def _excluded_errors(self) -> frozenset[str]:
+        return name_classes(self.options.exclude)  # Only now has the worker imported the application.
 
     def fails_on_logged_error(self, task_name: str) -> bool:
         return any(fnmatchcase(task_name, pattern) for pattern in self.options.fail_on_logged_error)

@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 
 from celery import Task
 
+from deadletters.client.error_classes import list_error_classes
 from deadletters.common.exceptions import LoggedError, ReportedFailure
 from deadletters.common.failures.failure import Failure, attribution, get_active_contexts
 from deadletters.common.text import excerpt, safe_str, unprintable
@@ -64,11 +65,13 @@ class CaughtErrors:
     Attributes:
         keeps_logged: Whether a logged error can become a letter. Otherwise it only sets `has_logged`.
         earlier_error: See `Attempt`.
+        excluded_errors: See `Attempt`. They are passed over here, so that they cannot displace another error.
         task: The task, for as long as it runs.
     """
 
     keeps_logged: bool
     earlier_error: BaseException | None
+    excluded_errors: frozenset[str] = frozenset()
     task: Task | None = None
     has_logged: bool = False
     first: CaughtError | None = None
@@ -90,6 +93,8 @@ class CaughtErrors:
     def add(self, error: Any, stack: Stack, *, record: logging.LogRecord | None = None, text: str = "") -> None:
         if error is None and sys.exception() is not self.earlier_error:
             error = sys.exception()
+        if self.excluded_errors.intersection(list_error_classes(error)):
+            return
         caught = CaughtError(error, record, text, stack, get_active_contexts())
         if self.first is None or (record is not None and self.first.record is record):  # We may have two factories.
             self.first = caught

@@ -9,6 +9,8 @@ from kombu.message import Message
 
 from deadletters.common.tokens import TOKEN_HEADER
 
+EXPECTED_KEY = "listed_in_throws"
+"""The key of a failure's detail that is true if the task lists the exception in `throws`."""
 CELERY_FORMAT = "celery"
 """The `message_format` of a task."""
 RECOVERED_TASK_HEADER = "deadletters-task-id"

@@ -154,6 +154,8 @@ class Reporter(threading.Thread):
             self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
         if is_last_pass:
             self.send_heartbeat(is_stopped=True)
+            while self.capture.counter.waiting:  # The pool has stopped, so each batch leaves fewer.
+                self.send_heartbeat(is_stopped=True)
         elif time.monotonic() >= self.next_recovery:
             self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
         return is_last_pass
@@ -176,8 +178,10 @@ class Reporter(threading.Thread):
             "dropped": self.spool.count_dropped(),
             "warnings": [*self.capture.find_warnings(), *filter(None, errors)],
             "is_stopped": is_stopped,
+            "fail_on_logged_error": list(self.capture.options.fail_on_logged_error),
         }
-        self.dashboard.send_heartbeat(self.status)
+        self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())
+        self.capture.counter.confirm_batch()
         self.spool.mark_dropped_as_reported()
         uncertain_spools = self.capture.uncertain_spools
         if not is_stopped:

@@ -25,14 +25,16 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.message import Message
 
-from deadletters.client.attempts import Attempt, ObservedTrace, Outcome, TraceResult, take_outcome
+from deadletters.client.attempts import WORK_DONE_WARNING, Attempt, ObservedTrace, Outcome, TraceResult, take_outcome
 from deadletters.client.capture import Capture, describe_decode_error
-from deadletters.client.messages import ROUTING_HEADER, Recovery, is_redelivered
+from deadletters.client.error_classes import name_classes
+from deadletters.client.messages import EXPECTED_KEY, ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.client.reporter import Dashboard, Reporter
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
+from deadletters.common.introspect import qualified_name
 
 log = logging.getLogger(__package__)
 
@@ -44,6 +46,7 @@ STILL_QUEUED_WARNING = (
     "Recovery could then run it twice."
 )
 UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
+_CAUGHT_FAILURES = (SourceReason.ERROR_LOGGED, SourceReason.FAILURE_REPORTED)
 _TIME_LIMITS = {
     "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
     "soft_time_limit": SourceReason.SOFT_TIME_LIMIT_EXCEEDED,
@@ -117,7 +120,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def create_attempt(self) -> Attempt:
         retries = self.request_dict.get("retries")
         is_opted_in = self.type in self.consumer.opted_in_tasks
-        return Attempt(self.type, str(self.id), self.recovery, retries if isinstance(retries, int) else 0, is_opted_in)
+        retries = retries if isinstance(retries, int) else 0
+        excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
+        return Attempt(self.type, str(self.id), self.recovery, retries, is_opted_in, excluded_errors)
 
     def get_spool_directory(self) -> str:
         spool = self.consumer.capture.spool
@@ -228,6 +233,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
             return
         self.is_recorded = True
         with _log_errors():
+            self.count(outcome)
+            if outcome.failure and capture.get_excluded_errors(self.recovery).intersection(outcome.error_classes):
+                outcome = self.outcome = Outcome(states.IGNORED)
             if self.recovery and outcome.state in (states.IGNORED, states.REVOKED):
                 # The letter would otherwise wait for a receipt that never comes.
                 verb = "raised Ignore" if outcome.state == states.IGNORED else "was revoked"
@@ -238,7 +246,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 warnings = [*outcome.warnings, *self.find_warnings(), *([STILL_QUEUED_WARNING] if is_queued else [])]
                 capture.add_failure(
                     self.message,
-                    outcome.failure,
+                    self.mark_if_expected(outcome.failure, outcome),
                     reason=outcome.reason,
                     task_name=self.type,
                     task_id=str(self.id),
@@ -256,6 +264,22 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 capture.add_receipt(task_name=self.type, token=self.recovery.token)
             elif outcome.state == states.SUCCESS and is_redelivered(self.message):
                 capture.add_success(str(self.id))
+
+    def count(self, outcome: Outcome) -> None:
+        counter = self.consumer.capture.counter
+        if outcome.has_logged_error and outcome.reason not in _CAUGHT_FAILURES:
+            counter.add(self.type, "logged_error")
+        elif outcome.state == states.SUCCESS:
+            counter.add(self.type, "succeeded")
+        elif outcome.state == states.FAILURE:
+            counter.add(self.type, "failed")
+
+    def mark_if_expected(self, failure: Failure, outcome: Outcome) -> Failure:
+        """Note that the task lists its error in `throws`. A warning would stop policies from recovering outages."""
+        is_own_error = {WORK_DONE_WARNING, UNKNOWN_OUTCOME_WARNING}.isdisjoint(outcome.warnings)
+        if is_own_error and name_classes(self.task.throws).intersection(outcome.error_classes):
+            return replace(failure, detail={EXPECTED_KEY: True, **failure.detail})  # First, in case it is truncated.
+        return failure
 
     def find_warnings(self) -> Iterator[str]:
         payload = self.message.payload  # Celery decoded and cached this on arrival.
@@ -368,28 +392,28 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
-        failure = attribution(NotRegistered(str(exc.args[0])))
-        self.record(message, failure, decoded, reason=SourceReason.UNREGISTERED_TASK)
+        self.record(message, NotRegistered(str(exc.args[0])), decoded, reason=SourceReason.UNREGISTERED_TASK)
         super().on_unknown_task(body, message, exc)
 
     def on_unknown_message(self, body: Any, message: Message) -> None:
-        self.record(message, attribution(ValueError("The message is not a Celery task.")))
+        self.record(message, ValueError("The message is not a Celery task."))
         super().on_unknown_message(body, message)
 
     def on_invalid_task(self, body: Any, message: Message, exc: Exception) -> None:
-        self.record(message, attribution(exc), body)
+        self.record(message, exc, body)
         super().on_invalid_task(body, message, exc)
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        self.record(message, describe_decode_error(exc), is_rejected=False)
+        self.record(message, exc, describe=describe_decode_error, is_rejected=False)
         super().on_decode_error(message, exc)
 
     def record(
         self,
         message: Message,
-        failure: Failure,
+        error: Exception,
         body: Any = None,
         *,
+        describe: Callable[[Exception], Failure] = attribution,
         reason: SourceReason = SourceReason.INVALID_MESSAGE,
         is_rejected: bool = True,
     ) -> None:
@@ -397,10 +421,13 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         with _log_errors():
             fields = body if isinstance(body, dict) else message.headers
             task_name, task_id = str(fields.get("task") or "unknown"), fields.get("id")
-            if not self.is_excluded(task_name):
+            excluded = self.capture.get_excluded_errors(Recovery.from_headers(message.headers, task_id))
+            # Only the exact class counts: excluding the KeyErrors of tasks must not also discard NotRegistered.
+            is_excluded = type(error).__module__ != "builtins" and qualified_name(type(error)) in excluded
+            if not is_excluded and not self.is_excluded(task_name):
                 self.capture.add_failure(
                     message,
-                    failure,
+                    describe(error),
                     reason=reason,
                     task_name=task_name,
                     task_id=str(task_id) if task_id else None,

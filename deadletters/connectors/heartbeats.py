@@ -5,12 +5,15 @@ from datetime import timedelta
 from typing import Any
 from uuid import UUID
 
+from django.db import transaction
 from django.db.models import Case, F, When
 from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls, excerpt
+from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.rows import MAX_BUILD_LENGTH
+from deadletters.connectors.task_counts import add_counts
 from deadletters.models import SourceWorker
 from deadletters.models.sources import IS_LIVE, WORKER_TIMEOUT
 from queues.masking.text import mask_and_truncate, mask_tokens
@@ -19,6 +22,7 @@ MAX_WORKERS = 1_000
 """The most rows for one source."""
 MAX_DESTINATIONS = 1_000
 MAX_BROKERS = 50
+MAX_PATTERNS = 200
 
 _MAX_COUNT = 10**15  # The sum over a source's workers still fits a bigint.
 
@@ -35,12 +39,13 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     "brokers": lambda addresses: [_clean(address) for address in addresses[:MAX_BROKERS]],
     "warnings": lambda warnings: [_clean(warning) for warning in warnings[:MAX_WARNINGS]],
     **dict.fromkeys(["spooled", "refused", "dropped"], lambda count: min(max(count, 0), _MAX_COUNT)),
+    "fail_on_logged_error": lambda patterns: [excerpt(pattern, MAX_TYPE_LENGTH) for pattern in patterns[:MAX_PATTERNS]],
     "is_stopped": bool,
 }
 
 
 def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_TIMEOUT, **status: Any) -> None:
-    """Create or update a worker's row.
+    """Create or update a worker's row, and add its `task_counts`.
 
     Args:
         source: The name of the remote source or the connector.
@@ -48,7 +53,17 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
         max_gap: After a longer time without a request, `connected_since` starts again.
         status: Fields of `SourceWorker` that the worker has reported. They are truncated, escaped and masked.
     """
-    values = {name: _CLEANERS[name](value) for name, value in status.items()}
+    sequence, counts = status.pop("counts_sequence", None), status.pop("task_counts", None)
+    _save_worker(source, worker_id, max_gap, {name: _CLEANERS[name](value) for name, value in status.items()})
+    if sequence is not None:
+        sequence = min(max(sequence, 0), _MAX_COUNT)
+        worker = SourceWorker.objects.filter(source=source, worker_id=worker_id)
+        with transaction.atomic():  # A repeated heartbeat waits for the first, and then updates nothing.
+            if worker.exclude(counts_sequence__gte=sequence).update(counts_sequence=sequence) and counts:
+                add_counts(source, counts)
+
+
+def _save_worker(source: str, worker_id: UUID, max_gap: timedelta, values: Mapping[str, Any]) -> None:
     workers = SourceWorker.objects.filter(source=source)
     connected_since = Case(When(last_seen_at__lt=Now() - max_gap, then=Now()), default=F("connected_since"))
     if workers.filter(worker_id=worker_id).update(**values, last_seen_at=Now(), connected_since=connected_since):

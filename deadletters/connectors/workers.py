@@ -36,6 +36,7 @@ class WorkerSummary:
 
     Attributes:
         live: The number of live workers.
+        uncounted: How many of them report no task counts, like those of version 0.1.0.
         builds: Their builds, which include "" if a worker reports none.
         spooled: The most records that wait in one spool. Workers on one host share a spool, so a sum would be wrong.
         refused: The most refused records in one spool.
@@ -46,6 +47,7 @@ class WorkerSummary:
     """
 
     live: int = 0
+    uncounted: int = 0
     last_seen_at: datetime | None = None
     builds: list[str] = field(default_factory=list)
     spooled: int = 0
@@ -65,6 +67,7 @@ def summarize_workers() -> Mapping[str, WorkerSummary]:
     """Return a mapping that has a summary for any source name. Makes one query."""
     totals = {
         "live": Count("pk", filter=IS_LIVE),
+        "uncounted": Count("pk", filter=IS_LIVE & Q(counts_sequence=None)),
         "last_seen_at": Max("last_seen_at"),
         "builds": ArrayAgg("build", distinct=True, filter=IS_LIVE, default=[]),
         "spooled": Max("spooled", filter=IS_LIVE, default=0),

@@ -40,7 +40,7 @@ from deadletters.models.recovery import (
 )
 from deadletters.models.rights import SourceLimit
 from deadletters.models.search import IndexVersion, LetterSearchEntry
-from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker
+from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker, TaskCount
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectSettings
 
 __all__ = [
@@ -94,5 +94,6 @@ __all__ = [
     "SubjectDelta",
     "SubjectRule",
     "SubjectSettings",
+    "TaskCount",
     "TokenName",
 ]

@@ -72,6 +72,37 @@ class SourceToken(models.Model):
         default_permissions = ()
 
 
+class TaskCount(models.Model):
+    """The outcomes of one task that were reported in one hour. An attempt that is retried has no outcome.
+
+    Attributes:
+        source: The `source_table` of the task's letters.
+        task: Their `message_type`. Not masked.
+        logged_error: The runs that returned after logging an error, unless the task is opted in and so has failed.
+        succeeded_since_failure: The successes after this hour's last failure, or all of them if it has none. The
+            outcomes of different workers are ordered by their heartbeats.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    source = models.CharField(max_length=50)
+    hour = models.DateTimeField()
+    task = models.TextField()
+    succeeded = models.BigIntegerField()
+    failed = models.BigIntegerField()
+    logged_error = models.BigIntegerField()
+    succeeded_since_failure = models.BigIntegerField()
+    last_logged_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "deadletters_task_counts"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+        constraints = [models.UniqueConstraint(name="deadletters_task_counts_key", fields=["source", "hour", "task"])]
+        indexes = [
+            models.Index(name="deadletters_task_counts_logged", fields=["source"], condition=Q(logged_error__gt=0))
+        ]
+
+
 class SourceWorkerQuerySet(models.QuerySet["SourceWorker"]):
     def live(self) -> Self:
         return self.filter(IS_LIVE)
@@ -89,6 +120,8 @@ class SourceWorker(models.Model):
         spooled: Records that are waiting to be sent.
         refused: Records that the dashboard has refused, and the worker keeps.
         dropped: Records that were lost because the spool was full.
+        counts_sequence: The number of its last batch of task counts, or None if it reports no counts.
+        fail_on_logged_error: The patterns in its option of that name.
         connected_since: The start of its current series of requests without a long gap.
         is_stopped: It has reported that it is shutting down.
     """
@@ -105,6 +138,8 @@ class SourceWorker(models.Model):
     refused = models.BigIntegerField(db_default=0)
     dropped = models.BigIntegerField(db_default=0)
     warnings = ArrayField(models.TextField(), default=list)
+    counts_sequence = models.BigIntegerField(null=True)
+    fail_on_logged_error = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     first_seen_at = models.DateTimeField(db_default=Now())
     connected_since = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())

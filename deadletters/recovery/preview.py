@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.core.sections import load_section
+from deadletters.models import RecoveryRun, RunState
 from deadletters.operations.queries.workers import get_handled_lanes, get_workers
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
@@ -35,6 +36,10 @@ _RISK_LABELS = {
     "failing_now": (
         gettext_noop("This error occurred in the last 5 minutes"),
         gettext_noop("These letters will fail again unless it has cleared or been fixed since."),
+    ),
+    "expected": (
+        gettext_noop("The task expects this error"),
+        gettext_noop("It is listed in “throws”, so it may be a normal outcome. Check that the work is still wanted."),
     ),
     "warnings": (
         gettext_noop("Letters with warnings"),
@@ -120,6 +125,12 @@ def build_preview(run_id: UUID) -> Preview:
     )
 
 
+def count_expected(run: RecoveryRun) -> int | None:
+    """Return the preview's number of expected errors, or None if the run is not ready or the query has failed."""
+    affected = _load(risks.find_expected, run.pk) if run.state == RunState.READY else None
+    return affected.count if affected else None
+
+
 def _load(query: Callable[..., T], *args: Any) -> T | None:
     return load_section(f"preview: {query.__name__}", lambda: query(*args), seconds=SECTION_TIMEOUT_SECONDS).value
 
@@ -138,6 +149,7 @@ def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
 def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -> Iterator[Risk]:
     results = {
         "handled_before": _load(risks.find_handled_before, run_id),
+        "expected": _load(risks.find_expected, run_id),
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": _load(risks.find_failing_now, run_id, now),
         "stream_blocked": _load(risks.find_blocked, run_id),

@@ -6,6 +6,7 @@ from deadletters.filters import DISPOSITIONS, STATUSES
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.letters.descriptions import described
 from deadletters.models import GroupState, ItemState, RunKind, RunState
+from deadletters.recovery.preview import count_expected
 from deadletters.recovery.waits import Wait, WaitKind
 from deadletters.reports.export_letters import LETTER_SUBJECT
 from deadletters.reports.shapes import (
@@ -86,7 +87,12 @@ RUN_WAIT = Shape(
     until=Time(null=True, help_text="When the wait ends at the latest."),
     next_send_at=Time(null=True, help_text="When the next probe or extra letter is sent."),
 )
-RUN_STATUS = Shape("RunStatus", **RUN.fields, waiting_for=Nested(RUN_WAIT, null=True))
+RUN_STATUS = Shape(
+    "RunStatus",
+    **RUN.fields,
+    waiting_for=Nested(RUN_WAIT, null=True),
+    expected_errors=Integer(count_expected, null=True, help_text="While it is ready, the letters with `is_expected`."),
+)
 RUN_ITEM = Shape(
     "RunItem",
     dead_letter_id=Id(),

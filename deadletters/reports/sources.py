@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import cached_property, partial
 from typing import Any
 
 from django.db.models import Q
@@ -18,9 +19,12 @@ from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.workers import WorkerSummary, has_workers, list_workers, summarize_workers
+from deadletters.core.sections import Section, load_section
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, RecoveryStatus, SourceToken, SourceWorker
 from deadletters.reports.health import get_grace
+from deadletters.reports.logged_errors import LoggedErrors, find_logged_errors
+from queues.db import fetch_distinct
 from queues.masking.text import mask_and_truncate
 
 SILENT_AFTER = timedelta(minutes=5)
@@ -47,6 +51,7 @@ class SourceRow:
     workers: Sequence[Any]
     unclaimed: Mapping[str, int]
     tokens: Sequence[Any]
+    has_logged_errors: bool
     open: int
     redelivered: int
     now: datetime
@@ -86,6 +91,13 @@ class SourceRow:
         if self.is_remote and self.name in get_connectors():
             warnings.append(_("A connector in the settings has the same name. Rename it, or remove this source."))
         return list(dict.fromkeys(warnings))
+
+    @cached_property
+    def logged_errors(self) -> Section[LoggedErrors | None]:
+        """The tasks that hide their errors. They do not affect `health`, because many such errors are harmless."""
+        if not self.has_logged_errors:
+            return Section(name="logged errors", value=None)
+        return load_section("logged errors", partial(find_logged_errors, self.name, is_remote=self.is_remote))
 
     @property
     def has_problem(self) -> bool:
@@ -133,6 +145,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
     summaries, workers = summarize_workers(), list_workers(with_workers)
     unclaimed = _count_unclaimed(only)
     tokens = _list_tokens(names)
+    with_errors = fetch_distinct("deadletters_task_counts", "source", where="logged_error > 0", limit=10_000)
 
     return [
         SourceRow(
@@ -143,6 +156,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
             workers=workers[name],
             unclaimed=unclaimed[name],
             tokens=tokens[name],
+            has_logged_errors=name in with_workers and name in with_errors,
             open=counts[name][RecoveryStatus.PENDING],
             redelivered=counts[name][RecoveryStatus.REDELIVERED],
             now=now,

@@ -8,6 +8,7 @@ from playwright.sync_api import expect
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.remote.tokens import authenticate
+from deadletters.connectors.task_counts import add_counts
 from tests.support.browser import find_accessibility_problems, find_overflow, sign_in
 from tests.support.connectors import configure_memory_connector, create_worker
 
@@ -41,8 +42,10 @@ def test_added_source_keeps_its_token_on_the_page_while_the_heartbeat_is_confirm
     page.get_by_role("button", name="Add a source").click()
     expect(page.locator("[data-health=connecting]")).to_be_visible()
     authenticate(page.locator("#source-token").inner_text())
+    add_counts("billing", {"x" * 300: {"logged_error": 1}})
     create_worker("billing", name="x" * 200, build="x" * 150, dropped=1)
 
     expect(page.locator(".source-connected")).to_be_visible()
+    expect(page.locator(".logged-errors")).to_be_visible()
     expect(page.locator("#source-token")).to_contain_text("dls_billing_")
     assert find_accessibility_problems(page) + find_overflow(page) == []

@@ -1,14 +1,17 @@
 """A query that takes some of the waiting rows locks only those, whatever the planner believes about the tables."""
 
+from datetime import timedelta
 from uuid import uuid4
 
 import pytest
 from django.db import connection, transaction
+from django.db.models import F
 from django.db.models.functions import Now
 
 from deadletters.connectors.remote import claims
+from deadletters.connectors.task_counts import add_counts
 from deadletters.letters.services import retention
-from deadletters.models import DeadLetter, ItemState, RecoveryStatus
+from deadletters.models import DeadLetter, ItemState, RecoveryStatus, TaskCount
 from queues import NewMessage, send_many
 from queues.core.sources import INBOX, Queue
 from queues.store.claims import admit_streams
@@ -22,7 +25,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 WAITING, TAKEN = 40, 10
 LETTERS, ITEMS = "wh_dead_letters", "deadletters_recovery_items"
-TABLES = (LETTERS, ITEMS, "wh_inbox", "wh_outbox", "wh_streams", "wh_arrivals")
+TABLES = (LETTERS, ITEMS, "wh_inbox", "wh_outbox", "wh_streams", "wh_arrivals", "deadletters_task_counts")
 LATER = "now() + interval '1 day'"
 
 
@@ -85,6 +88,16 @@ def claim_remotely(limit=TAKEN):
     claims.claim("billing", worker_id=uuid4(), claim_id=uuid4(), destinations=["default"], brokers=[], limit=limit)
 
 
+def count_tasks(number=WAITING):
+    add_counts("billing", {f"task-{n}": {"succeeded": 1} for n in range(number)})
+
+
+def add_task_counts():
+    count_tasks()
+    TaskCount.objects.update(hour=F("hour") + timedelta(hours=1))  # The hour may end meanwhile.
+    count_tasks()
+
+
 def call(function):
     return lambda: execute(f"SELECT {function}")
 
@@ -92,6 +105,7 @@ def call(function):
 CASES = {
     "remote": (add_remote_recoveries, claim_remotely, [LETTERS, "wh_outbox"]),
     "remote_bytes": (add_large_remote_recoveries, lambda: claim_remotely(WAITING), [LETTERS, "wh_outbox"]),
+    "task_counts": (add_task_counts, lambda: count_tasks(TAKEN), ["deadletters_task_counts"]),
     "messages": (add_messages, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_inbox"]),
     "streams": (add_streams, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_streams"]),
     "arrivals": (add_arrivals, call(f"queues_admit_arrivals('wh_inbox', {TAKEN})"), ["wh_arrivals"]),

@@ -148,6 +148,7 @@ API_RULES = {
     "run_end_wait": {"POST": _RECOVER},
     "run_stop": {"POST": _RECOVER},
     "audit_list": {"GET": _VIEW},
+    "source_list": {"GET": _VIEW},
     "source_letters": {"POST": {permissions.REPORT}},
     "receipts": {"POST": {permissions.REPORT}},
     "schema": {"GET": set()},

@@ -11,6 +11,7 @@ from django.db.models import Q
 from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
+from deadletters.client.messages import EXPECTED_KEY
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.letters.queries.versions import get_versions
@@ -56,6 +57,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
         DeadLetter.DoesNotExist: There is no such letter.
     """
     letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
+    letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
     if lock:
         letters = letters.select_for_update()
     return letters.get(pk=dead_letter_id)

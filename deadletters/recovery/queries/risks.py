@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
+from deadletters.client.messages import EXPECTED_KEY
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.models import RecoveryRun, RecoveryStatus, RemoteSource, SourceWorker
@@ -100,6 +101,16 @@ def find_failing_now(run_id: UUID, now: datetime) -> Affected:
     """
     rows = query_items(sql, run_id, since=now - RECENT_FAILURE_AGE)
     return Affected(count=sum(count for _, count in rows), names=[fingerprint for fingerprint, _ in rows[:MAX_NAMES]])
+
+
+def find_expected(run_id: UUID) -> Affected:
+    """Find letters whose task lists their latest error in `throws`."""
+    sql = """
+        SELECT l.message_type, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         WHERE l.failure_detail -> 'detail' -> %(key)s::text = 'true' GROUP BY 1 ORDER BY 2 DESC, 1
+    """
+    rows = query_items(sql, run_id, key=EXPECTED_KEY)
+    return Affected(count=sum(count for _, count in rows), names=[task for task, _ in rows[:MAX_NAMES]])
 
 
 def find_warnings(run_id: UUID) -> Affected:

@@ -15,6 +15,7 @@ from uuid import uuid4
 import pytest
 import trustme
 from celery import Celery, current_app
+from django.db.models import Sum
 from kombu import Queue
 
 from deadletters.client import connect
@@ -27,7 +28,7 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.letters import services
-from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
+from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker, TaskCount
 from tests.support.workers import ROOT, TIMEOUT, eventually
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -538,3 +539,31 @@ def test_connect_rejects_wrong_arguments_at_once():
             connect(app, exlude=["a"])
         with pytest.raises(ValueError, match="exclude"):
             connect(app, exclude="a")
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_counts_are_added_once_if_a_heartbeat_or_its_response_is_lost(start, proxy, moment):
+    service = start()
+    service.capture.counter.add("charge", "succeeded")
+    setattr(proxy, moment, lambda path, body: HANG_UP)
+    assert service.step()
+
+    service.capture.counter.add("charge", "succeeded")
+    setattr(proxy, moment, lambda path, body: None)
+    assert [service.step(), service.step()] == [None, None]
+
+    assert TaskCount.objects.aggregate(total=Sum("succeeded")) == {"total": 2}
+
+
+def test_task_that_logs_errors_is_reported_first_and_the_last_heartbeats_report_all_others(start):
+    service = start()
+    for number in range(1_000):
+        service.capture.counter.add(f"{number:0200}", "succeeded")
+    service.capture.counter.add("mail", "logged_error")
+
+    service.reporter.communicate(is_last_pass=False)
+    assert TaskCount.objects.filter(task="mail").exists()
+    assert TaskCount.objects.count() < 500
+
+    assert service.reporter.communicate(is_last_pass=True)
+    assert TaskCount.objects.count() == 1_001

@@ -1,6 +1,7 @@
 """The tasks of the sample project. Most are broken until the file `fixed` exists."""
 
 import asyncio
+import logging
 import os
 import signal
 import sys
@@ -145,6 +146,31 @@ def errback(task_id):
 @app.task(name="broken_errback")
 def broken_errback(request, error, traceback):
     break_hook()
+
+
+# Expected exceptions
+
+
+class SoldOut(Exception):
+    """Is in the option `exclude`."""
+
+
+def reserve(self, *steps):
+    """Take steps such as "log SoldOut". Each error is of a subclass that cannot be pickled."""
+    for action, name in map(str.split, ["raise SoldOut"] if is_fixed() else steps):
+        try:
+            raise type("LocalError", (globals()[name],), {})(name, threading.Lock())
+        except Exception:
+            if action == "raise":
+                raise
+            if action == "retry":
+                self.retry(countdown=0)
+            logging.getLogger(__name__).exception("No ticket was reserved")
+
+
+task(reserve, bind=True, throws=(CardDeclined,), max_retries=1)
+task(reserve, bind=True, name="reserve_quietly")
+task(fail, name="autoretry_expectedly", throws=CardDeclined, autoretry_for=[CardDeclined], default_retry_delay=0)
 
 
 # Unusual exceptions

@@ -1,0 +1,47 @@
+"""Count the outcomes of each task, for the heartbeats."""
+
+import json
+import threading
+from collections import Counter, defaultdict
+from typing import Any, Literal
+
+MAX_BATCH_BYTES = 50_000
+MAX_NAME_LENGTH = 1_000
+
+
+class TaskCounter:
+    """Hands out counts in numbered batches, so that the dashboard can ignore a batch that it already has.
+
+    Only registered tasks are counted, which bounds the memory.
+    """
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()  # Celery can end tasks inside a signal handler.
+        self.waiting: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self.batch: dict[str, Counter[str]] = {}
+        self.sequence = 0
+
+    def add(self, task_name: str, kind: Literal["succeeded", "failed", "logged_error"]) -> None:
+        with self.lock:
+            counts = self.waiting[task_name[:MAX_NAME_LENGTH]]
+            counts[kind] += 1
+            if kind == "failed":
+                counts["succeeded_since_failure"] = 0
+            elif kind == "succeeded" and "failed" in counts:
+                counts["succeeded_since_failure"] += 1
+
+    def get_batch(self) -> dict[str, Any]:
+        """Return the fields of a heartbeat. They stay the same until `confirm_batch()`."""
+        if self.waiting and not self.batch:
+            self.sequence += 1
+            size = 0
+            with self.lock:  # Tasks that log errors go first, and then those that have waited longest.
+                for name in sorted(self.waiting, key=lambda name: not self.waiting[name]["logged_error"]):
+                    size += len(json.dumps({name: self.waiting[name]}))
+                    if size > MAX_BATCH_BYTES:
+                        break
+                    self.batch[name] = self.waiting.pop(name)
+        return {"counts_sequence": self.sequence, "task_counts": self.batch}
+
+    def confirm_batch(self) -> None:
+        self.batch = {}
