@@ -9,7 +9,7 @@ from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
 from deadletters.alerts.services import check_rules
-from deadletters.connectors import Connector, task_counts, workers
+from deadletters.connectors import Connector, running, task_counts, workers
 from deadletters.connectors.importing import importer
 from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors
@@ -58,6 +58,7 @@ def list_work() -> list[periodic.Work]:
     """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
     return [
         *_list_imports(),
+        Work(name="find lost tasks", function=running.find_lost_tasks, seconds=running.CHECK_INTERVAL.seconds),
         Work(name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True),
         Work(name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True),
         Work(
@@ -177,6 +178,7 @@ def cleanup() -> None:
     MessageSuccess.objects.expired().delete()
     workers.delete_old_workers()
     task_counts.delete_old_counts()
+    running.delete_old_deliveries()
 
 
 @queues_task(name=DISPATCHER.task)

@@ -37,7 +37,7 @@ from deadletters.api import bodies
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
 from deadletters.conf import conf
-from deadletters.connectors.importing.records import read_fields, read_uuid
+from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
 from deadletters.connectors.remote import batches, claims, tokens
 from deadletters.connectors.task_counts import COUNT_FIELDS
 from deadletters.core.requests import check_body
@@ -138,10 +138,10 @@ class WorkerEndpoint(Endpoint):
 
 
 class Record(bodies.Report):
-    """A failure, a receipt, a success or an acknowledgement. The protocol's reference lists the fields of each kind."""
+    """One report of a worker. The protocol's reference lists the fields of each kind."""
 
     record_id = CharField(help_text="Unique among the source's records, and the same whenever the record is sent.")
-    kind = ChoiceField(["failure", "receipt", "success", "acknowledgement"])
+    kind = ChoiceField(["failure", "receipt", "success", "running", "ended", "acknowledgement"])
     id = CharField(required=False, allow_null=True, help_text="The sender's id for the message.")
     type = CharField(required=False)
     destination = CharField(required=False, allow_null=True, help_text="The queue for which it can be claimed.")
@@ -154,6 +154,9 @@ class Record(bodies.Report):
     is_rejected = BooleanField(required=False)
     parameters = CharField(required=False, help_text="The names of a task's positional arguments: `user, *rest`.")
     succeeded_at = serializers.DateTimeField(required=False)
+    worker_id = UUIDField(required=False)
+    running_id = CharField(required=False)
+    state = ChoiceField(ENDED_STATES, required=False)
     claim_id = UUIDField(required=False)
     recovery_id = UUIDField(required=False)
     outcome = ChoiceField(claims.OUTCOMES, required=False)
@@ -239,7 +242,7 @@ class Records(WorkerEndpoint):
             raise ParseError(_("The body must be a JSON object: %(error)s") % {"error": error.msg}) from error
         except ValueError as error:
             raise ValidationError(str(error)) from error
-        return {"results": batches.store_batch(source, texts)}
+        return {"results": batches.store_batch(source, texts, self.request.build_absolute_uri(self.request.path))}
 
 
 class Claims(WorkerEndpoint):

@@ -45,6 +45,10 @@ ACTIONS = {
     "import": (gettext_lazy("Import"), gettext_lazy("Started an import from %(source)s")),
     "report": (gettext_lazy("Report"), gettext_lazy("Reported the failure to %(source)s")),
     "receipt": (gettext_lazy("Receipt"), gettext_lazy("Confirmed that the message was processed")),
+    "task_ended": (
+        gettext_lazy("Task ended"),
+        gettext_lazy("Closed the letter, because the lost task ended by itself with the state %(state)s"),
+    ),
     "token_create": (gettext_lazy("Create token"), gettext_lazy("Created an API token for %(user)s")),
     "token_revoke": (gettext_lazy("Revoke token"), gettext_lazy("Revoked an API token of %(user)s")),
     "source_add": (gettext_lazy("Add source"), gettext_lazy("Added the source %(source)s")),

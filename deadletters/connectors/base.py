@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum, auto
 from functools import cached_property
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
@@ -85,6 +85,10 @@ class ImportedMessage:
     def failure_reason(self) -> int:
         return self.reason.failure_reason if isinstance(self.reason, SourceReason) else self.reason
 
+    @property
+    def is_death(self) -> bool:
+        return self.reason is SourceReason.WORKER_DIED
+
 
 @dataclass(frozen=True, kw_only=True)
 class Receipt:
@@ -102,6 +106,20 @@ class Receipt:
     type: str = ""
 
 
+class Success(NamedTuple):
+    """A message that succeeded without a token. The time is from the clock of `ImportedMessage.failed_at`."""
+
+    identity: str
+    succeeded_at: datetime | None = None
+
+
+class Ending(NamedTuple):
+    """The Celery state in which a task has ended, and the ID of the record that reported it as running."""
+
+    running_id: str
+    state: str
+
+
 @dataclass(frozen=True, kw_only=True)
 class Batch:
     """Messages and receipts that are stored in one transaction.
@@ -111,6 +129,7 @@ class Batch:
         successes: The identities of messages that succeeded without a token, for example because the broker delivered
             them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
             imported later.
+        endings: For workers only. See `importing/deaths.py`.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
         acknowledged_cursor: Replaces `cursor` once `acknowledge` has returned.
@@ -122,7 +141,8 @@ class Batch:
 
     messages: Sequence[ImportedMessage] = ()
     receipts: Sequence[Receipt | str] = ()
-    successes: Sequence[str] = ()
+    successes: Sequence[Success | str] = ()
+    endings: Sequence[Ending] = ()
     cursor: Any = None
     acknowledge: Callable[[], object] | None = None
     acknowledged_cursor: Any = None

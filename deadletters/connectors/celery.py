@@ -24,15 +24,18 @@ from deadletters.client.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
 from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
 from deadletters.client.spool import Record, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
-from deadletters.connectors import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Redelivery, SourceKind
+from deadletters.connectors import Batch, Connector, ConnectorError, Redelivery, SourceKind
 from deadletters.connectors.heartbeats import save_heartbeat
 from deadletters.connectors.importing.importer import run_import
-from deadletters.connectors.importing.records import parse_record
+from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
+from deadletters.connectors.running import save_running
 from queues.conf import conf
 from queues.core.outcomes import Terminal
 from queues.db import use_unpooled_connection
 from queues.masking.text import mask_and_truncate
 from queues.transports.kombu import borrow_publisher
+
+_OWN_TASKS = ("celery.", "deadletters.", "queues.")
 
 
 class CeleryConnector(Connector):
@@ -77,13 +80,7 @@ class CeleryConnector(Connector):
         self.capture.adopt_records()
         try:
             for batch in self.capture.spool.read_batches():
-                records = list(map(_parse, batch))
-                yield Batch(
-                    messages=[record for record in records if isinstance(record, ImportedMessage)],
-                    receipts=[record for record in records if isinstance(record, Receipt)],
-                    successes=[record for record in records if isinstance(record, str)],
-                    acknowledge=partial(self.capture.spool.remove, batch),
-                )
+                yield build_batch(list(map(_parse, batch)), acknowledge=partial(self.capture.spool.remove, batch))
         except OSError as error:
             raise ConnectorError(
                 f"The spool directory cannot be used. Check the spool_dir option. ({error})"
@@ -107,13 +104,14 @@ class LocalDashboard:
 
     def __init__(self, connector: CeleryConnector, app: Celery) -> None:
         self.connector, self.app = connector, app
+        self.has_reported_tasks = False
 
     def runs_application_tasks(self) -> bool:
         """Return False for a worker that only does Deadletters' own work, like those of the stand-alone product."""
         consumed = set(self.app.amqp.queues.consume_from)
-        if not consumed <= set(conf().get_celery_queues()):
+        if self.has_reported_tasks or not consumed <= set(conf().get_celery_queues()):
             return True
-        has_tasks = any(not name.startswith(("celery.", "deadletters.", "queues.")) for name in self.app.tasks)
+        has_tasks = any(not name.startswith(_OWN_TASKS) for name in self.app.tasks)
         return has_tasks and self.app.conf.task_default_queue in consumed
 
     def send_heartbeat(self, status: Status) -> None:
@@ -125,6 +123,17 @@ class LocalDashboard:
     def send_records(self, _status: Status, seconds: float) -> bool:
         with _use_database():
             return not run_import(self.connector, seconds=seconds).has_more
+
+    def send_running(self, _status: Status, records: Sequence[Record]) -> None:
+        if not self.runs_application_tasks() and all(record["type"].startswith(_OWN_TASKS) for record in records):
+            return
+        self.has_reported_tasks = True  # Without heartbeats, the worker would count as dead.
+        tasks = []
+        for record in records:
+            with suppress(ValueError):  # The journal still has the task.
+                tasks.append(parse_running(record))
+        with _use_database():
+            save_running(self.connector.name, tasks)
 
     def recover(self, _status: Status, _queues: Sequence[Queue]) -> float:
         """Do nothing. The outbox publishes recoveries, which also wakes workers that are scaled to zero."""
@@ -149,7 +158,7 @@ def _read_broker(path: Path) -> str | None:
     return None
 
 
-def _parse(record: Record) -> ImportedMessage | Receipt | str:
+def _parse(record: Record) -> ParsedRecord:
     try:
         return parse_record(record)
     except (ValueError, TypeError, KeyError):

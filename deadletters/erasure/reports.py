@@ -82,7 +82,7 @@ ARCHIVES = _("Retention archives, which may contain the subject. Restoring them 
 ELSEWHERE = {
     "exports": _("Exports, downloads, log files and notifications that were already sent."),
     "backups": _("Database backups, replicas and detached partitions of the delivery log."),
-    "spools": _("The spools of workers that have not reported their failures yet."),
+    "spools": _("Running tasks, and the spools of workers that have not reported their failures yet."),
     "brokers": _("Messages in brokers and in other connected systems."),
 }
 

@@ -3,7 +3,7 @@
 from deadletters.models.activity import AuditText, LegalHold, Note, OperatorAction, SavedView
 from deadletters.models.alerts import Alert, AlertKind, AlertRule
 from deadletters.models.api import IdempotencyKey, TokenName
-from deadletters.models.connectors import ConnectorState, MessageSuccess
+from deadletters.models.connectors import ConnectorState, MessageSuccess, TaskDelivery
 from deadletters.models.erasure import Erasure
 from deadletters.models.groups import (
     FailureGroup,
@@ -95,5 +95,6 @@ __all__ = [
     "SubjectRule",
     "SubjectSettings",
     "TaskCount",
+    "TaskDelivery",
     "TokenName",
 ]

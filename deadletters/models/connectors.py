@@ -3,7 +3,9 @@
 from datetime import timedelta
 from typing import Self
 
-from django.db import models
+from django.db import models, transaction
+from django.db.models import Q
+from django.db.models.expressions import Combinable
 from django.db.models.functions import Now
 
 SUCCESS_LIFETIME = timedelta(days=14)
@@ -66,6 +68,7 @@ class MessageSuccess(models.Model):
     id = models.BigAutoField(primary_key=True)
     source_id = models.UUIDField()
     connector = models.CharField(max_length=50)
+    succeeded_at = models.DateTimeField(null=True)
     imported_at = models.DateTimeField(db_default=Now())
 
     objects = MessageSuccessQuerySet.as_manager()
@@ -76,3 +79,57 @@ class MessageSuccess(models.Model):
         default_permissions = ()
         constraints = [models.UniqueConstraint(name="deadletters_successes_message", fields=["source_id", "connector"])]
         indexes = [models.Index(name="deadletters_successes_oldest", fields=["imported_at"])]
+
+
+class TaskDeliveryQuerySet(models.QuerySet["TaskDelivery"]):
+    def running(self) -> Self:
+        return self.filter(record__isnull=False)
+
+    def unlocked(self) -> "TaskDeliveryQuerySet":
+        """Leave out the rows that an import is changing, because waiting could deadlock. It needs a transaction."""
+        return TaskDelivery.objects.filter(key__in=self.select_for_update(skip_locked=True).values("key"))
+
+    @transaction.atomic
+    def set_missed_checks(self, count: int | Combinable) -> None:
+        self.unlocked().update(missed_checks=count, checked_at=Now())
+
+
+class TaskDelivery(models.Model):
+    """One delivery of a task that a worker has reported as running, ended or lost. No interface shows it.
+
+    Attributes:
+        key: A hash of the source and the record ID.
+        record: While the task runs, the JSON of the failure record that is imported if its worker dies. Not masked.
+        worker_id, url: The worker that runs it, and the URL at which that worker reached the dashboard.
+        missed_checks, checked_at: See `connectors/running.py`.
+        state: The Celery state in which the delivery has ended, or "".
+        source_id, started_at, dead_letter_id: The task's ID, the start and the letter of a delivery that was lost.
+    """
+
+    key = models.UUIDField(primary_key=True)
+    source = models.CharField(max_length=50)
+    reported_at = models.DateTimeField(db_default=Now())
+    record = models.BinaryField(null=True)
+    worker_id = models.UUIDField(null=True)
+    url = models.TextField(db_default="")
+    missed_checks = models.SmallIntegerField(db_default=0)
+    checked_at = models.DateTimeField(db_default=Now())
+    state = models.TextField(db_default="")
+    source_id = models.UUIDField(null=True)
+    started_at = models.DateTimeField(null=True)
+    dead_letter_id = models.UUIDField(null=True)
+
+    objects = TaskDeliveryQuerySet.as_manager()
+
+    class Meta:
+        db_table = "deadletters_task_deliveries"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+        indexes = [
+            models.Index(name="deadletters_deliveries_running", fields=["source"], condition=Q(record__isnull=False)),
+            models.Index(
+                name="deadletters_deliveries_letter",
+                fields=["dead_letter_id"],
+                condition=Q(dead_letter_id__isnull=False),
+            ),
+        ]

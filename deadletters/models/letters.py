@@ -11,6 +11,7 @@ from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
 
 from deadletters.client.messages import CELERY_FORMAT
+from deadletters.models.connectors import TaskDelivery
 from deadletters.models.sources import RemoteSource
 from queues.db import fetch_value
 from queues.models import Source
@@ -313,6 +314,10 @@ class DeadLetter(models.Model):
     @property
     def is_celery_task(self) -> bool:
         return isinstance(self.origin, dict) and self.origin.get("message_format") == CELERY_FORMAT
+
+    def count_deaths(self) -> int:
+        """Query how often the task died with its worker. A delivery that ended after all does not count."""
+        return TaskDelivery.objects.filter(dead_letter_id=self.pk, state="").count()
 
     def has_remote_source(self) -> bool:
         """Return True if the workers of its source claim its recoveries over HTTP."""

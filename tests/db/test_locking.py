@@ -11,7 +11,7 @@ from django.db.models.functions import Now
 from deadletters.connectors.remote import claims
 from deadletters.connectors.task_counts import add_counts
 from deadletters.letters.services import retention
-from deadletters.models import DeadLetter, ItemState, RecoveryStatus, TaskCount
+from deadletters.models import DeadLetter, ItemState, RecoveryStatus, TaskCount, TaskDelivery
 from queues import NewMessage, send_many
 from queues.core.sources import INBOX, Queue
 from queues.store.claims import admit_streams
@@ -25,7 +25,8 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 WAITING, TAKEN = 40, 10
 LETTERS, ITEMS = "wh_dead_letters", "deadletters_recovery_items"
-TABLES = (LETTERS, ITEMS, "wh_inbox", "wh_outbox", "wh_streams", "wh_arrivals", "deadletters_task_counts")
+DELIVERIES = "deadletters_task_deliveries"
+TABLES = (LETTERS, ITEMS, "wh_inbox", "wh_outbox", "wh_streams", "wh_arrivals", "deadletters_task_counts", DELIVERIES)
 LATER = "now() + interval '1 day'"
 
 
@@ -84,6 +85,10 @@ def add_large_remote_recoveries():
     DeadLetter.objects.update(envelope_bytes=claims.MAX_CLAIM_BYTES // (TAKEN + 1))
 
 
+def add_deliveries():
+    TaskDelivery.objects.bulk_create(TaskDelivery(key=uuid4(), source=str(n // TAKEN)) for n in range(WAITING))
+
+
 def claim_remotely(limit=TAKEN):
     claims.claim("billing", worker_id=uuid4(), claim_id=uuid4(), destinations=["default"], brokers=[], limit=limit)
 
@@ -109,6 +114,7 @@ CASES = {
     "messages": (add_messages, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_inbox"]),
     "streams": (add_streams, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_streams"]),
     "arrivals": (add_arrivals, call(f"queues_admit_arrivals('wh_inbox', {TAKEN})"), ["wh_arrivals"]),
+    "checks": (add_deliveries, lambda: TaskDelivery.objects.filter(source="0").set_missed_checks(1), [DELIVERIES]),
     "due": (add_letters, call(f"deadletters_due_letters({TAKEN})"), [LETTERS]),
     "retention_bytes": (add_expired_letters, lambda: next(retention.delete_expired(seconds=60), None), [LETTERS]),
     "overdue": (add_sent_items, call(f"deadletters_end_overdue_items({TAKEN})"), [LETTERS, ITEMS]),

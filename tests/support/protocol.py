@@ -9,8 +9,9 @@ from django.db.models import F
 from django.test import Client
 from django.urls import reverse
 
+from deadletters.connectors import running
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.models import DeadLetter, RemoteSource, SourceWorker
+from deadletters.models import DeadLetter, RemoteSource, SourceWorker, TaskDelivery
 from queues.models import OutboxMessage
 
 
@@ -35,6 +36,15 @@ def pass_time(seconds: float, *in_contact: "RemoteWorker") -> None:
     SourceWorker.objects.update(connected_since=F("connected_since") - delta)
     silent = SourceWorker.objects.exclude(worker_id__in=[worker.id for worker in in_contact])
     silent.update(last_seen_at=F("last_seen_at") - delta)
+
+
+def check_workers(times: int = running.MISSED_CHECKS, *in_contact: Any, seconds: float = 61) -> None:
+    """Look for lost tasks, each time after `seconds` in which only the workers with the given IDs have reported."""
+    delta = timedelta(seconds=seconds)
+    for _ in range(times):
+        TaskDelivery.objects.update(reported_at=F("reported_at") - delta, checked_at=F("checked_at") - delta)
+        SourceWorker.objects.exclude(worker_id__in=in_contact).update(last_seen_at=F("last_seen_at") - delta)
+        running.find_lost_tasks(seconds=60)
 
 
 class RemoteWorker:

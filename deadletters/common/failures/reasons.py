@@ -69,3 +69,4 @@ class SourceReason(StrEnum):
 
 
 SOURCE_REASONS = {str(reason): reason for reason in SourceReason}
+DEATH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)

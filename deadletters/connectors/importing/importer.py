@@ -15,8 +15,9 @@ from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
+from deadletters.connectors.importing import deaths
 from deadletters.connectors.importing.salvage import store_or_salvage
-from deadletters.connectors.importing.storage import ImportOutcome, lock_imports, record_successes
+from deadletters.connectors.importing.storage import ImportOutcome, lock_imports, save_successes, warn_of_successes
 from deadletters.connectors.receipts import find_tokens, store_receipts
 from deadletters.models import ConnectorState, DeadLetter
 from queues.logs import get_logger
@@ -176,15 +177,20 @@ def store_batch(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
 def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     """Store a batch in the caller's transaction, and count its messages by outcome."""
     receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
-    if batch.successes or (batch.messages and receipts):
+    has_deliveries = batch.endings or any(message.is_death for message in batch.messages)
+    if batch.successes or (batch.messages and (receipts or has_deliveries)):
         lock_imports(connector, batch.messages)
+    succeeded_ids = save_successes(connector, batch.successes)
+    messages, letter_ids = deaths.update_deliveries(connector.name, batch)
     if batch.messages and receipts:
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
         tokens = find_tokens([*(each.token for each in batch.messages), *(each.token for each in receipts)], connector)
         list(DeadLetter.objects.filter(pk__in=[each.dead_letter_id for each in tokens.values()]).locked().values("pk"))
-    stored = store_or_salvage(connector, batch.messages)
+    stored = store_or_salvage(connector, messages)
     store_receipts(connector, receipts)
-    record_successes(connector, batch.successes)
+    letter_ids += warn_of_successes(connector, succeeded_ids)
+    letter_ids += [message.dead_letter_id for message in stored if message.outcome is ImportOutcome.REOPENED]
+    deaths.settle_letters(connector.name, letter_ids)
     return Counter(message.outcome for message in stored)
 
 

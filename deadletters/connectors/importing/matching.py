@@ -8,6 +8,7 @@
 | by token or by ID        | this report has been imported before            | IGNORE the report               |
 | by token                 | a receipt shows that it has succeeded since     | IGNORE the report               |
 | by token or by ID        | the other side has reported this task's failure | PAIR the two, as one occurrence |
+| by token or by ID        | it is a death that later events have overtaken  | IGNORE the report               |
 | by token or by ID        |                                                 | REOPEN, with a new occurrence   |
 
 Letters store the keys that `Arrival.build` computes, so the way in which they are computed must not change.
@@ -26,6 +27,7 @@ from uuid import UUID, uuid5
 from uuid_utils.compat import uuid7
 
 from deadletters.client.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
 from deadletters.connectors.broker_tasks import decompress, identify_task
@@ -45,7 +47,7 @@ SELECT l.origin ->> 'side', l.origin ->> 'sightings',
        encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
        l.occurrence_count, l.last_recovery_at, l.current_item_id, l.recovery_status,
-       (l.origin ? 'is_rejected') IS TRUE
+       (l.origin ? 'is_rejected') IS TRUE, l.source_reason, l.dead_lettered_at
   FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
    AND l.source_table = coalesce(%s, l.source_table)
@@ -124,6 +126,8 @@ class Candidate(NamedTuple):
     current_item_id: UUID | None
     status: int
     is_rejected: bool
+    source_reason: str | None
+    failed_at: datetime
 
     def has_body(self, body: bytes) -> bool:
         return sha256(body).hexdigest() == self.body_digest
@@ -134,6 +138,14 @@ class Candidate(NamedTuple):
         if arrival.message.failure_id is None and self.status not in (RecoveryStatus.PENDING, RecoveryStatus.HELD):
             return False  # It may be a new failure, which this letter would hide.
         return arrival.import_key in self.import_keys or arrival.import_key in self.sightings.paired
+
+    def has_overtaken(self, message: ImportedMessage) -> bool:
+        """Return True if a message is the death of a delivery from before the letter's recovery or its real error."""
+        if not message.is_death or not message.failed_at:
+            return False
+        if self.status in (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED):
+            return bool(not message.token and self.last_recovery_at and message.failed_at < self.last_recovery_at)
+        return self.source_reason != SourceReason.WORKER_DIED and message.failed_at < self.failed_at
 
     def find_counterpart(self, arrival: Arrival) -> Sighting | None:
         """Return the other side's sighting of the same failure, if that side has already reported it."""
@@ -228,6 +240,8 @@ class Matcher:
             return Match(Effect.IGNORE, letter.source_id, letter)
         if counterpart := letter.find_counterpart(arrival):
             return Match(Effect.PAIR, letter.source_id, letter, token, counterpart)
+        if letter.has_overtaken(arrival.message):
+            return Match(Effect.IGNORE, letter.source_id, letter)
         return Match(Effect.REOPEN, letter.source_id, letter, token)
 
     def find_by_token(self, arrival: Arrival) -> Candidate | None:

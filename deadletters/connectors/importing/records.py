@@ -4,11 +4,12 @@ A failure has the fields of a line of an import file, and a few more. Unknown fi
 be newer than this code.
 """
 
-from base64 import b64decode
-from collections.abc import Mapping
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from deadletters import legacy_facts
@@ -16,14 +17,16 @@ from deadletters.client.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import Failure
-from deadletters.common.failures.reasons import SOURCE_REASONS
+from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, SourceReason
+from deadletters.common.failures.warnings import WORKER_DIED_WARNING
 from deadletters.common.text import excerpt
-from deadletters.connectors.base import ImportedMessage, Receipt
+from deadletters.connectors.base import Batch, Ending, ImportedMessage, Receipt, Success
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues.core.json_text import dump_json
 from queues.core.outcomes import FailureReason
 
 MAX_WARNINGS = 20
+ENDED_STATES = ("SUCCESS", "FAILURE", "RETRY", "REVOKED", "IGNORED")
 
 MESSAGE_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["type", "body", "body_base64", "id", "destination", "error", "failed_at", "build", "token"], str),
@@ -47,8 +50,38 @@ _TYPE_NAMES = {str: "a string", dict: "an object", list: "an array", int: "an in
 _REASONS = frozenset(FailureReason)
 
 
-def parse_record(record: Mapping[str, Any]) -> ImportedMessage | Receipt | str:
-    """Return the failure, the receipt or the id of the successful message in a record.
+ParsedRecord = ImportedMessage | Receipt | Success | Ending
+
+
+class RunningTask(NamedTuple):
+    """A running record. `record` is the JSON of the failure record that it becomes if its worker dies."""
+
+    record_id: str
+    worker_id: UUID
+    record: bytes
+
+
+def parse_running(record: Mapping[str, Any]) -> RunningTask:
+    """Check a running record as the failure that it may become. Raises ValueError."""
+    read_fields(record, {"record_id": str}, required=("record_id",))
+    failure = {**record, "kind": "failure", "source_reason": str(SourceReason.WORKER_DIED)}
+    failure |= {"body_base64": b64encode(_parse_failure(failure).body).decode(), "body": None, "payload": None}
+    return RunningTask(record["record_id"], read_uuid(record, "worker_id"), json.dumps(failure).encode())
+
+
+def build_batch(records: Sequence[ParsedRecord], **options: Any) -> Batch:
+    """Sort records by kind. `options` are further arguments of `Batch`."""
+    return Batch(
+        messages=[record for record in records if isinstance(record, ImportedMessage)],
+        receipts=[record for record in records if isinstance(record, Receipt)],
+        successes=[record for record in records if isinstance(record, Success)],
+        endings=[record for record in records if isinstance(record, Ending)],
+        **options,
+    )
+
+
+def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
+    """Return the content of a record from a worker's spool.
 
     Raises:
         ValueError: The record is invalid. The message says why.
@@ -59,16 +92,19 @@ def parse_record(record: Mapping[str, Any]) -> ImportedMessage | Receipt | str:
             return _parse_failure(record)
         case "receipt":
             values = read_fields(record, {"token": str, "type": str, "succeeded_at": str}, required=("token",))
-            succeeded_at = _read_time(values, "succeeded_at")
-            if succeeded_at and not 1970 <= succeeded_at.year < 9000:
-                raise ValueError('"succeeded_at" is out of range')
             return Receipt(
                 token=values["token"],
                 type=values.get("type", ""),
-                succeeded_at=succeeded_at and succeeded_at.astimezone(UTC),
+                succeeded_at=_read_utc_time(values, "succeeded_at"),
             )
         case "success":
-            return str(read_fields(record, {"id": str}, required=("id",))["id"])
+            values = read_fields(record, {"id": str, "succeeded_at": str}, required=("id",))
+            return Success(values["id"], _read_utc_time(values, "succeeded_at"))
+        case "ended":
+            values = read_fields(record, {"running_id": str, "state": str}, required=("running_id", "state"))
+            if values["state"] not in ENDED_STATES:
+                raise ValueError(f'"state" must be one of {", ".join(ENDED_STATES)}')
+            return Ending(**values)
     raise ValueError(f'unknown kind "{excerpt(envelope["kind"], 50)}"')
 
 
@@ -128,6 +164,10 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     # Some languages send every field that they know, as null.
     has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
     message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
+    if values.get("source_reason") in DEATH_REASONS:
+        message["failed_at"] = _read_utc_time(values, "failed_at")
+        # A warning stops automatic recovery, which must not depend on the worker.
+        values["warnings"] = list(dict.fromkeys([WORKER_DIED_WARNING, *values.get("warnings", [])]))
     is_task = values.get("message_format") == CELERY_FORMAT
     reason = values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN
     return ImportedMessage(
@@ -152,6 +192,13 @@ def _read_time(values: Mapping[str, Any], name: str) -> datetime | None:
     if time and time.tzinfo is None:
         raise ValueError(f'"{name}" must include a time zone')
     return time
+
+
+def _read_utc_time(values: Mapping[str, Any], name: str) -> datetime | None:
+    time = _read_time(values, name)
+    if time and not 1970 <= time.year < 9000:
+        raise ValueError(f'"{name}" is out of range')
+    return time and time.astimezone(UTC)
 
 
 def _decode_typed(values: Mapping[str, Any], name: str) -> dict[Any, Any]:

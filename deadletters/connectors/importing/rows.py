@@ -29,6 +29,7 @@ from deadletters.connectors.importing.sightings import Side, Sightings
 from deadletters.connectors.receipts import IssuedToken
 from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
+from deadletters.models import Erasure
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause
@@ -135,6 +136,14 @@ class RowBuilder:
         failed_at = None
         if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
             failed_at = message.failed_at.astimezone(UTC)  # Python allows larger offsets than PostgreSQL.
+            # A death has the time at which its task started, which alerts would take for old news. The time of the
+            # import is closer, but a receipt or an erasure since the start must still count as later.
+            if (
+                message.is_death
+                and not message.token
+                and not Erasure.objects.filter(started_at__gte=failed_at).exists()
+            ):
+                failed_at = None
         return {
             "message_type": self.get_type(message),
             "generation": self.excerpt(mask_tokens(message.build), MAX_BUILD_LENGTH),

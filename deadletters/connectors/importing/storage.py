@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 from uuid import UUID
@@ -13,8 +13,11 @@ from django.db.models import F, Q
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 
+from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING
 from deadletters.common.tokens import parse_token
-from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
+from deadletters.connectors.base import Connector, ImportedMessage, SourceKind, Success
+from deadletters.connectors.importing import deaths
 from deadletters.connectors.importing.matching import (
     Arrival,
     Effect,
@@ -24,15 +27,13 @@ from deadletters.connectors.importing.matching import (
 )
 from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
+from deadletters.connectors.importing.warnings import COPY_WARNING, SUCCESS_WARNING, add_warning, remove_warning
 from deadletters.connectors.receipts import find_tokens
 from deadletters.core import wakeups
 from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RemoteSource
 from deadletters.subjects import erased, holds, scan
 from queues import hooks
 from queues.db import execute, fetch_all, fetch_value, uuid_array
-
-SUCCESS_WARNING = "Another delivery of this message has succeeded. Recovering it would repeat the work."
-COPY_WARNING = "This task also has a letter from its broker's dead-letter queue. Recover only one of the two."
 
 
 class ImportOutcome(StrEnum):
@@ -66,9 +67,11 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         results |= _store_one_per_letter(connector, pending)
         pending = {index: arrival for index, arrival in pending.items() if index not in results}
 
-    _add_warning((results[index].dead_letter_id for index in _find_succeeded(connector, arrivals)), SUCCESS_WARNING)
+    deaths.link_letters(connector.name, ((messages[index], result.dead_letter_id) for index, result in results.items()))
+    remove_warning(_find_dequeued(arrivals, results), BROKER_HAS_TASK_WARNING)
+    add_warning((results[index].dead_letter_id for index in _find_succeeded(connector, arrivals)), SUCCESS_WARNING)
     if not connector.kind.is_trusted:
-        _add_warning((results[index].dead_letter_id for index in _find_broker_copies(arrivals)), COPY_WARNING)
+        add_warning((results[index].dead_letter_id for index in _find_broker_copies(arrivals)), COPY_WARNING)
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
     scan.apply_on_arrival(letter_ids)
@@ -135,29 +138,57 @@ def try_lock_source(connector: Connector) -> bool:
     return bool(fetch_value(sql, [connector.name]))
 
 
-def record_successes(connector: Connector, identities: Sequence[str]) -> None:
-    """Warn on the letters of messages that have succeeded without a token, and remember the messages for later letters.
+def save_successes(connector: Connector, successes: Sequence[Success | str]) -> list[UUID]:
+    """Remember the latest success of each message, for later letters, and return the messages' source IDs.
 
     The caller has called `lock_imports`, so that a concurrent import of the failure cannot miss the success.
     """
-    if not identities:
-        return
-    source_ids = list({get_source_id(identity) for identity in identities})
+    reports = [Success(each) if isinstance(each, str) else each for each in successes]
+    reported = [(get_source_id(identity), time) for identity, time in reports]
+    known = MessageSuccess.objects.filter(connector=connector.name, source_id__in=list(dict(reported)))
+    times = dict(known.values_list("source_id", "succeeded_at"))
+    for source_id, time in reported:
+        times[source_id] = max(filter(None, [time, times.get(source_id)]), default=None)
     MessageSuccess.objects.bulk_create(
-        [MessageSuccess(source_id=source_id, connector=connector.name) for source_id in source_ids],
+        [MessageSuccess(source_id=key, connector=connector.name, succeeded_at=time) for key, time in times.items()],
         update_conflicts=True,
         unique_fields=["source_id", "connector"],
-        update_fields=["imported_at"],
+        update_fields=["imported_at", "succeeded_at"],
     )
+    return list(times)
+
+
+def warn_of_successes(connector: Connector, source_ids: Sequence[UUID]) -> list[UUID]:
+    """Warn on the letters of messages that have succeeded without a token, and return the letters' IDs."""
+    if not source_ids:
+        return []
     sources = Q(source_table=connector.name)
     if connector.kind is SourceKind.WORKER:
         sources |= Q(origin__side=Side.BROKER)
     letters = DeadLetter.objects.filter(sources, pk__in=_find_imported(source_ids))
-    _add_warning(letters.values_list("pk", flat=True), SUCCESS_WARNING)
+    letter_ids = list(letters.values_list("pk", flat=True))
+    add_warning(letter_ids, SUCCESS_WARNING)
+    return letter_ids
+
+
+def _find_dequeued(arrivals: Sequence[Arrival], results: dict[int, StoredMessage]) -> list[UUID]:
+    """Return the letters whose task the broker has delivered again, and for the last time."""
+    latest = {
+        result.dead_letter_id: arrivals[index].message
+        for index, result in sorted(results.items())
+        if result.outcome is ImportOutcome.REOPENED and arrivals[index].side
+    }
+    # The failure of a recovery's first delivery says nothing about the original message.
+    return [
+        letter_id
+        for letter_id, message in latest.items()
+        if BROKER_HAS_TASK_WARNING not in message.warnings
+        and (not message.token or message.reason is SourceReason.CRASH_LOOP)
+    ]
 
 
 def _find_succeeded(connector: Connector, arrivals: Sequence[Arrival]) -> list[int]:
-    """Return the indexes of the messages that `record_successes` has seen. A remote source speaks only for itself."""
+    """Return the indexes of the messages that `save_successes` has seen. A remote source speaks only for itself."""
     successes = MessageSuccess.objects.filter(source_id__in=[arrival.source_id for arrival in arrivals])
     successes = successes.filter(Q(connector=connector.name) | ~Q(connector__in=RemoteSource.objects.values("name")))
     sources = dict(successes.values_list("source_id").annotate(names=ArrayAgg("connector")))
@@ -181,15 +212,3 @@ def _find_broker_copies(arrivals: Sequence[Arrival]) -> list[int]:
 
 def _find_imported(source_ids: Sequence[UUID]) -> list[UUID]:
     return [row[0] for row in fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])]
-
-
-def _add_warning(letter_ids: Iterable[UUID], warning: str) -> None:
-    letters = DeadLetter.objects.filter(pk__in=list(letter_ids), origin__isnull=False).unrecovered()
-    for letter_id, stored_origin in letters.locked().values_list("pk", "origin"):
-        origin = stored_origin or {}
-        if warning not in (warnings := origin.get("warnings", [])):
-            DeadLetter.objects.filter(pk=letter_id).update(
-                origin={**origin, "warnings": [warning, *warnings]},
-                next_recovery_at=None,
-                row_version=F("row_version") + 1,
-            )

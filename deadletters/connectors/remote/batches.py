@@ -7,12 +7,13 @@ from typing import Any
 
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
-from deadletters.connectors.base import Batch, ImportedMessage, Receipt
+from deadletters.connectors.base import ImportedMessage, Receipt
 from deadletters.connectors.importing.importer import store_records
-from deadletters.connectors.importing.records import parse_record
+from deadletters.connectors.importing.records import build_batch, parse_record, parse_running
 from deadletters.connectors.importing.storage import try_lock_source
 from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.connector import RemoteConnector
+from deadletters.connectors.running import save_running
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
@@ -54,13 +55,13 @@ def split_records(body: bytes) -> list[str]:
     return [parts[item[0]] if isinstance(item, list) else "null" for item in envelope["records"]]
 
 
-def store_batch(source: str, texts: list[str]) -> list[dict[str, Any]]:
-    """Commit the valid records, and return a result for each record, in order.
+def store_batch(source: str, texts: list[str], url: str = "") -> list[dict[str, Any]]:
+    """Commit the valid records, and return a result for each record, in order. `url` is that of the request.
 
     Raises:
-        SourceBusy: Only the acknowledgements have been committed.
+        SourceBusy: Only the acknowledgements and running records have been committed.
     """
-    results, records, acknowledgements = [], [], []
+    results, records, acknowledgements, running = [], [], [], []
     for text in texts:
         result = {"record_id": None, "outcome": "stored", "detail": ""}
         results.append(result)
@@ -69,6 +70,8 @@ def store_batch(source: str, texts: list[str]) -> list[dict[str, Any]]:
             result["record_id"] = record["record_id"] if isinstance(record.get("record_id"), str) else None
             if record.get("kind") == "acknowledgement":
                 acknowledgements.append(claims.Acknowledgement.parse(record))
+            elif record.get("kind") == "running":
+                running.append(parse_running(record))
             else:
                 records.append(parse_record(record))
         except (ValueError, PayloadUnreadable) as error:
@@ -78,16 +81,21 @@ def store_batch(source: str, texts: list[str]) -> list[dict[str, Any]]:
     if acknowledgements:
         with statement_timeout(TIMEOUT_SECONDS):
             claims.acknowledge(source, acknowledgements)
-    if records:
-        messages = [record for record in records if isinstance(record, ImportedMessage)]
-        receipts = [record for record in records if isinstance(record, Receipt)]
-        successes = [record for record in records if isinstance(record, str)]
-        connector = RemoteConnector(source)
+    if running:
         with statement_timeout(TIMEOUT_SECONDS):
-            if (messages or successes) and not try_lock_source(connector):
+            refused = save_running(source, running, url)
+        for result in results:
+            if result["record_id"] in refused:
+                result.update(outcome="refused", detail="the source has too many running records")
+    if records:
+        connector, batch = RemoteConnector(source), build_batch(records)
+        with statement_timeout(TIMEOUT_SECONDS):
+            if (batch.messages or batch.successes) and not try_lock_source(connector):
                 raise SourceBusy
-            store_records(connector, Batch(messages=messages, receipts=receipts, successes=successes))
-            claims.end_overtaken(source, [*(each.token for each in messages), *(each.token for each in receipts)])
+            store_records(connector, batch)
+            claims.end_overtaken(
+                source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt)]
+            )
     return results
 
 

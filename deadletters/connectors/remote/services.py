@@ -20,7 +20,7 @@ from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
-from deadletters.models import ConnectorState, RecoveryPolicy, RemoteSource, SourceWorker, TaskCount
+from deadletters.models import ConnectorState, RecoveryPolicy, RemoteSource, SourceWorker, TaskCount, TaskDelivery
 
 GRACE_HOURS = 24
 MAX_GRACE_HOURS = 30 * 24
@@ -47,6 +47,7 @@ def add_source(*, user: Any, name: str, reason: str = "") -> str:
     # The workers and errors of an earlier connector with this name say nothing about the new source.
     SourceWorker.objects.filter(source=name).delete()
     TaskCount.objects.filter(source=name).delete()
+    TaskDelivery.objects.filter(source=name).delete()
     ConnectorState.objects.filter(name=name).update(last_error="", last_error_at=None, warnings={})
     log.record(actor=actor, action="source_add", after={"source": name}, reason=reason)
     return issue_token(source)
@@ -107,6 +108,7 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     claims.end_abandoned(MAX_REOPENED)
     SourceWorker.objects.filter(source=name).delete()
     TaskCount.objects.filter(source=name).delete()
+    TaskDelivery.objects.filter(source=name).delete()
     ConnectorState.objects.filter(name=name, imported_count=0).delete()
     for policy in RecoveryPolicy.objects.select_for_update().filter(source=name, is_automatic=True).order_by("pk"):
         before = {"id": policy.pk, "name": policy.name, "source": name, "is_automatic": True}

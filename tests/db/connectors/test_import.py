@@ -14,7 +14,8 @@ from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ConnectorError
 from deadletters.connectors.importing import salvage
 from deadletters.connectors.importing.importer import ImportRunning, get_cursor, run_import, store_batch
-from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
+from deadletters.connectors.importing.storage import store_messages
+from deadletters.connectors.importing.warnings import SUCCESS_WARNING
 from deadletters.groups.refingerprint import update_groups
 from deadletters.models import (
     ConnectorState,

@@ -16,7 +16,8 @@ from deadletters.client.messages import restart_task
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import Batch, SourceKind
 from deadletters.connectors.importing.importer import store_batch
-from deadletters.connectors.importing.storage import SUCCESS_WARNING, store_messages
+from deadletters.connectors.importing.storage import store_messages
+from deadletters.connectors.importing.warnings import SUCCESS_WARNING
 from deadletters.connectors.registry import get_connectors
 from deadletters.groups.refingerprint import update_groups
 from deadletters.letters.services import edit, purge_letters

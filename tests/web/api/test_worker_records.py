@@ -15,7 +15,7 @@ from deadletters.api.workers import MAX_UPLOADS
 from deadletters.connectors import heartbeats
 from deadletters.connectors.base import Batch
 from deadletters.connectors.importing.importer import store_batch
-from deadletters.connectors.importing.storage import COPY_WARNING, SUCCESS_WARNING
+from deadletters.connectors.importing.warnings import COPY_WARNING, SUCCESS_WARNING
 from deadletters.connectors.remote import batches, tokens
 from deadletters.letters.services.edit import check_task_edit
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceWorker

@@ -1,0 +1,310 @@
+"""Tasks that die with their worker, and workers that only seemed dead."""
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from itertools import permutations
+from uuid import uuid4
+
+import pytest
+from django.db import connection, transaction
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from deadletters import tasks
+from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
+from deadletters.connectors import running
+from deadletters.connectors.importing.warnings import SUCCESS_WARNING
+from deadletters.connectors.remote.services import remove_source
+from deadletters.erasure.services import erase_subject
+from deadletters.letters import services
+from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceToken, SourceWorker, TaskDelivery
+from queues.db import fetch_value
+from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure, receipt
+from tests.support.workers import eventually
+
+pytestmark = pytest.mark.django_db
+
+OPEN, RECOVERED = RecoveryStatus.PENDING, RecoveryStatus.RECOVERED
+TASK = {"body": "[[42], {}, {}]", "message_format": "celery", "headers": {"task": "billing.charge", "id": "task-1"}}
+
+
+def ago(minutes):
+    return (timezone.now() - timedelta(minutes=minutes)).isoformat()
+
+
+def death(record_id="first", minutes=30, **fields):
+    defaults = {"source_reason": "worker_died", "worker": "celery@a", "warnings": [BROKER_HAS_TASK_WARNING]}
+    return failure(**TASK | defaults | fields, record_id=record_id, failed_at=ago(minutes), error="The worker died.")
+
+
+def error(reason="task_raised"):
+    return failure(**TASK, source_reason=reason, failed_at=ago(10))
+
+
+def ended(state, running_id="first"):
+    return {"record_id": uuid4().hex, "kind": "ended", "running_id": running_id, "state": state}
+
+
+def success(minutes=5):
+    return {"record_id": uuid4().hex, "kind": "success", "id": "task-1", "succeeded_at": ago(minutes)}
+
+
+def start(worker, *args, **fields):
+    return worker.send(death(*args, **fields) | {"kind": "running", "worker_id": worker.id})
+
+
+def list_open():
+    return [(each.source_reason, each.get_warnings()) for each in DeadLetter.objects.filter(recovery_status=OPEN)]
+
+
+def recover(user):
+    assert services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=user, acknowledge_warnings=True).is_sent
+
+
+@pytest.fixture
+def worker():
+    worker = RemoteWorker()
+    worker.beat()
+    return worker
+
+
+@pytest.fixture(autouse=True)
+def web_server(monkeypatch):
+    """Stand in for the request to the web server, which the Celery suite makes for real."""
+    state = {"is_up": True}
+    monkeypatch.setattr(running, "is_answering", lambda _url: state["is_up"])
+    return state
+
+
+DIED = [WORKER_DIED_WARNING, BROKER_HAS_TASK_WARNING]
+STORIES = {
+    "redelivered": ([death(), death("second", 20), success()], []),
+    "failed_after_all": ([death(), error(), ended("FAILURE")], [("task_raised", [])]),
+    **{state: ([death(), ended(state)], []) for state in ("SUCCESS", "RETRY", "REVOKED", "IGNORED")},
+    "another_delivery_died": ([death(), death("second", 20), ended("RETRY")], [("worker_died", DIED)]),
+    "reused_id": ([death(), success(40)], [("worker_died", [SUCCESS_WARNING, *DIED])]),
+    "late_older_success": ([death(), success(40), success()], []),
+    "untimed": ([death(), success() | {"succeeded_at": None}], [("worker_died", [SUCCESS_WARNING, *DIED])]),
+    "cap": ([death(), death("second", 20), error("crash_loop")], [("crash_loop", [WORKER_DIED_WARNING])]),
+}
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("way", ["journal", "silence", "one_batch"])
+@pytest.mark.parametrize(("records", "expected"), STORIES.values(), ids=STORIES)
+def test_order_of_records_does_not_matter(worker, records, expected, way):
+    for order in permutations(records):
+        with transaction.atomic():
+            for record in order if way != "one_batch" else ():
+                if way == "silence" and record.get("source_reason") == "worker_died":
+                    worker.send(record | {"kind": "running", "worker_id": worker.id})
+                    check_workers()
+                else:
+                    worker.send(record)
+            if way != "one_batch":
+                assert list_open() == expected, order
+            assert set(worker.send(*order)) == {"stored"}
+
+            assert list_open() == expected, order
+            assert not TaskDelivery.objects.running().exists()
+            transaction.set_rollback(True)
+
+
+@pytest.mark.parametrize("is_death_first", [True, False])
+def test_success_does_not_close_a_real_failure(worker, is_death_first):
+    worker.send(*[death(), error()][:: 1 if is_death_first else -1])
+    worker.send(success())
+
+    ((reason, warnings),) = list_open()
+    assert (reason, SUCCESS_WARNING in warnings, BROKER_HAS_TASK_WARNING in warnings) == ("task_raised", True, False)
+
+
+def test_letter_shows_its_worker_and_counts_each_death_once(worker, admin_client):
+    start(worker)
+    check_workers()
+    worker.send(death(), death("second", 20, worker="celery@b"))
+
+    letter = DeadLetter.objects.get()
+    page = admin_client.get(letter.get_absolute_url()).text
+    assert (letter.occurrence_count, letter.count_deaths()) == (2, 2)
+    assert ("celery@b" in page, "data-deaths" in page, "last recovery" in page) == (True, True, False)
+    assert letter.first_dead_lettered_at.isoformat() > ago(15)  # Alerts look only at recent letters.
+
+
+@pytest.mark.parametrize("reason", ["worker_died", "crash_loop"])
+def test_letter_is_never_automatic_even_if_the_worker_sends_no_warning(worker, reason):
+    worker.send(death(source_reason=reason, warnings=[]))
+
+    sql = "SELECT restriction FROM deadletters_get_restriction(%s, now())"
+    assert fetch_value(sql, [DeadLetter.objects.get().pk]) == "has_warnings"
+
+
+@pytest.mark.parametrize("status", [OPEN, RecoveryStatus.HELD, RecoveryStatus.PERMANENTLY_FAILED])
+def test_success_closes_the_letter_with_one_audit_entry(worker, status):
+    worker.send(death())
+    DeadLetter.objects.update(recovery_status=status)
+
+    worker.send(ended("SUCCESS"))
+    worker.send(success())
+
+    letter = DeadLetter.objects.get()
+    assert (letter.recovery_status, letter.get_warnings(), letter.occurrences.get().outcome) == (RECOVERED, [], None)
+    assert OperatorAction.objects.get().dead_letter_id == letter.pk
+
+
+def test_success_takes_back_a_recovery_that_has_not_left(worker, admin_user):
+    worker.send(death())
+    recover(admin_user)
+
+    worker.send(success())
+
+    assert (DeadLetter.objects.get().recovery_status, worker.claim()) == (RECOVERED, [])
+
+
+def test_recovery_that_has_left_decides_for_itself(worker, admin_user):
+    worker.send(death())
+    recover(admin_user)
+    (recovery,) = worker.claim()
+
+    worker.send(ended("SUCCESS"))
+
+    letter = DeadLetter.objects.get()
+    assert (letter.recovery_status, letter.get_warnings()[0]) == (RecoveryStatus.RECOVERING, SUCCESS_WARNING)
+    worker.send(receipt(recovery["token"]))
+    worker.send(death(), death("late", 20))
+    assert DeadLetter.objects.get().recovery_status == RECOVERED
+
+
+@pytest.mark.parametrize("is_death_first", [True, False])
+def test_receipt_closes_a_recovery_that_was_taken_for_lost(worker, admin_user, is_death_first):
+    worker.send(error())
+    recover(admin_user)
+    (recovery,) = worker.claim()
+    worker.send(acknowledgement(recovery))
+    start(worker, minutes=0, token=recovery["token"])
+    if is_death_first:
+        check_workers()
+        assert list_open() == [("worker_died", DIED)]
+
+    worker.send(receipt(recovery["token"], succeeded_at=ago(0)))
+    check_workers()
+
+    assert DeadLetter.objects.get().recovery_status == RECOVERED
+
+
+def test_task_that_ran_during_an_erasure_does_not_bring_its_subject_back(worker, admin_user):
+    start(worker, subjects=[{"type": "customer", "id": "C-1042"}])
+    start(worker, "second", id="task-2")
+    erase_subject(user=admin_user, subject_type="customer", subject_id="C-1042", reason="Requested")
+
+    check_workers()
+
+    assert DeadLetter.objects.get().origin["identity"] == "task-2"
+    assert not TaskDelivery.objects.running().exists()
+
+
+def test_only_consecutive_missed_checks_are_a_death(worker, web_server):
+    start(worker)
+    check_workers(5, worker.id)
+    check_workers(3)
+    worker.beat()
+    check_workers(3)
+    web_server["is_up"] = False
+    check_workers(5)
+    web_server["is_up"] = True
+    check_workers(3, seconds=3_600)  # Nothing ran in between.
+    check_workers(5, seconds=0)
+    assert not list_open()
+
+    check_workers(1)
+
+    assert list_open() == [("worker_died", DIED)]
+
+
+@pytest.mark.parametrize("evidence", ["another_worker", "a_day"])
+def test_death_is_found_without_a_route_to_the_web_server(worker, web_server, evidence):
+    web_server["is_up"] = False
+    start(worker)
+    SourceWorker.objects.all().delete()
+
+    if evidence == "a_day":
+        check_workers(seconds=25 * 3_600)
+    else:
+        other = RemoteWorker("shipping")
+        other.beat()
+        check_workers(4, other.id)
+
+    assert list_open()
+
+
+def test_worker_whose_token_is_refused_is_not_dead(worker):
+    start(worker)
+    SourceToken.objects.update(expires_at=Now())
+    assert worker.post("heartbeats", {}).status_code == 401
+
+    check_workers()
+
+    assert not list_open()
+
+
+def test_another_source_can_neither_end_a_task_nor_speak_for_its_worker(worker):
+    other = RemoteWorker("shipping")
+    start(worker)
+    SourceWorker.objects.all().delete()
+    other.beat(worker_id=worker.id)
+
+    for _ in range(2):
+        other.send(ended("SUCCESS"), success())
+        check_workers(4, worker.id)
+        assert list_open() == [("worker_died", DIED)]
+
+
+def test_bad_records_and_rows_do_not_block_the_rest(worker):
+    start(worker, "damaged")
+    TaskDelivery.objects.update(record=b"{")
+    assert start(worker, attempts="many") + worker.send(death(kind="running"), ended("DONE")) == ["refused"] * 3
+    assert start(worker, "\0\ud800", id="\0\ud800", body=None, payload=[1.10]) == ["stored"]
+
+    check_workers()
+
+    assert bytes(DeadLetter.objects.get().envelope_raw) == b"[1.1]"
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_RECORDS", 1), ("MAX_BYTES", 1_000)])
+def test_running_records_are_limited_for_each_source(worker, monkeypatch, limit, value):
+    monkeypatch.setattr(running, limit, value)
+
+    assert start(worker) + start(worker, "second") + start(RemoteWorker("other")) == ["stored", "refused", "stored"]
+    worker.send(ended("SUCCESS"))
+    assert start(worker, "second") == ["stored"]
+
+
+def test_deliveries_expire_and_go_with_their_source(worker, admin_user):
+    start(worker, "running")
+    worker.send(death(), ended("SUCCESS", "ended"))
+
+    for hours, count in [(0, 3), (2, 2), (15 * 24, 1)]:
+        TaskDelivery.objects.update(reported_at=Now() - timedelta(hours=hours))
+        tasks.cleanup()
+        assert TaskDelivery.objects.count() == count
+    remove_source(user=admin_user, name=worker.source)
+    assert not TaskDelivery.objects.exists()
+
+
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(("first", "second"), list(permutations([death(), ended("SUCCESS")])))
+def test_concurrent_death_and_ending_leave_no_open_letter(worker, first, second):
+    def send_second():
+        try:
+            return worker.send(second)
+        finally:
+            connection.close()
+
+    is_blocking = "SELECT count(*) FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))"
+    with ThreadPoolExecutor() as pool, transaction.atomic():
+        worker.send(first)
+        result = pool.submit(send_second)
+        eventually(lambda: fetch_value(is_blocking, []), "the second request waits")
+
+    assert (result.result(), list_open()) == (["stored"], [])
