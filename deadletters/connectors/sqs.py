@@ -16,6 +16,7 @@ from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.aws_errors import read_failure
 from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.options import check_queue_options
 from deadletters.errors.fingerprints import CUSTOM_KEY
@@ -245,9 +246,8 @@ def _convert(
     system, attributes = message["Attributes"], message.get("MessageAttributes", {})
     headers = {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
     attempts = int(system.get("ApproximateReceiveCount", 1)) - 1
-    if isinstance(error := headers.get("ErrorMessage"), str):  # Lambda writes this for asynchronous invocations.
+    if failure := read_failure(headers, message["Body"]):
         reason = SourceReason.DEAD_LETTER_QUEUE
-        failure = Failure.from_stored(error, None)
     else:
         reason = SourceReason.MAX_RECEIVES_EXCEEDED if attempts > 0 else SourceReason.DEAD_LETTER_QUEUE
         failure = Failure(

@@ -1,5 +1,6 @@
 """The line that stands for an error in lists, headings and the search index."""
 
+from deadletters.common.failures.chain import RETRY_WRAPPER
 from deadletters.errors.stack_traces import (
     ParsedException,
     clean_error_text,
@@ -39,9 +40,9 @@ def mask_error_line(error: str, limit: int = 4_000) -> str:
 
 
 def mask_other_error_lines(error: str, limit: int) -> list[str]:
-    """Return masked lines by which users may also search for an error that another program has formatted."""
+    """Return masked lines by which users may also search for an error, such as those of its causes."""
     text = error.lstrip(" \t\r\n")
-    if _starts_with_headline(text):
+    if _starts_with_headline(text) and "\nCaused by:\n" not in text:
         return []
     chain = parse_error_text(clean_error_text(error))[:MAX_SEARCHED_EXCEPTIONS]
     starts = [_format(exception, text) for exception in chain if exception.type]
@@ -51,8 +52,12 @@ def mask_other_error_lines(error: str, limit: int) -> list[str]:
 
 
 def _starts_with_headline(text: str) -> bool:
-    """Return True for one line, and for the texts that our own workers and SQL functions write."""
-    return "\n" not in text.rstrip() or python.starts_with_summary(text) or has_stored_error(text)
+    """Return True for one line, and for what our own workers and SQL functions write, except for a retry wrapper."""
+    if "\n" not in text.rstrip():
+        return True
+    if RETRY_WRAPPER.match(text[:MAX_LINE_LENGTH]):
+        return False
+    return python.starts_with_summary(text) or has_stored_error(text)
 
 
 def _format(exception: ParsedException, text: str) -> str:

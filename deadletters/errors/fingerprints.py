@@ -10,15 +10,19 @@ letters written by other languages. A stored fingerprint has one of these versio
 """
 
 import json
+import re
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
 from hashlib import sha256
 
 from django.utils.text import capfirst
 
 from deadletters.common.text import escape_controls
+from deadletters.errors.codes import find_codes, find_phrase
 from deadletters.errors.normalize import normalize_message
 from deadletters.errors.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
-from deadletters.errors.statements import normalize_statement
+from deadletters.errors.statements import mask_source, normalize_statement
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_text
 
@@ -32,6 +36,11 @@ CUSTOM_KEY = "error_fingerprint"
 MAX_TITLE_LENGTH = 120
 MAX_LOCATION_LENGTH = 200
 
+_BROKER_KEYS = ("rabbitmq ", "sqs ")
+"""Prefixes of the custom keys that connectors give to messages without an error. They name only a queue."""
+_INTERRUPTION = re.compile(r"(?:SoftTimeLimitExceeded|RecursionError|MemoryError|gevent\.timeout\.Timeout)$")
+"""Matches the exceptions that are raised at whichever line happens to be running."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Fingerprint:
@@ -41,7 +50,7 @@ class Fingerprint:
         value: 16 hexadecimal characters.
         site: Like `value`, but without the text of the failing line, so that it survives an edit of that line.
         title: The exception type and error code, or else the pattern. Never empty.
-        pattern: The message with placeholders for its variable data.
+        default_pattern: The pattern if there is no error text.
         message: The first line of the message, not masked.
         location: The innermost application frame, or "" if there is none.
     """
@@ -50,13 +59,24 @@ class Fingerprint:
     site: str
     version: int
     title: str
-    pattern: str
+    default_pattern: str = ""
     message: str = ""
     location: str = ""
 
+    @cached_property
+    def pattern(self) -> str:
+        """The message with placeholders for its variable data. Storing a failure does not need it."""
+        return self.default_pattern or normalize_message(self.message).text
+
 
 def compute_fingerprint(
-    error_text: str | None, *, cause: str, reason: int, message_type: str = "", custom_key: object = None
+    error_text: str | None,
+    *,
+    cause: str,
+    reason: int,
+    message_type: str = "",
+    custom_key: object = None,
+    hide: Callable[[str], str] = str,
 ) -> Fingerprint:
     """Fingerprint a failure. Never raises.
 
@@ -69,12 +89,15 @@ def compute_fingerprint(
         reason: A `FailureReason` value.
         message_type: The task name or message type, which counts only if there is no application frame.
         custom_key: The handler's `CUSTOM_KEY` detail, a string or a list. If given, it alone determines the value.
+        hide: Hides the payload's secrets in a text. It is called only for a text on which the value depends.
     """
     text = clean_error_text(error_text or "")
 
     if custom_key is not None and not isinstance(custom_key, str):
         custom_key = json.dumps(custom_key, ensure_ascii=False)  # The text that PostgreSQL's ->> operator returns.
-    custom_value = _hash(f"custom:{mask_text(custom_key)}") if custom_key else None
+    if custom_key and custom_key.startswith(_BROKER_KEYS) and not python.HEADER.search(text):
+        custom_key += f"\n{message_type}"
+    custom_value = _hash(f"custom:{mask_text(hide(custom_key))}") if custom_key else None
 
     if not text.strip():
         value = custom_value or _hash(f"cause:{cause}:{reason}:{mask_text(message_type)}")
@@ -83,31 +106,39 @@ def compute_fingerprint(
             site=value,
             version=VERSION,
             title=_describe_cause(cause, reason),
-            pattern="no reason recorded" if error_text is None else "an empty reason",
+            default_pattern="no reason recorded" if error_text is None else "an empty reason",
         )
 
     # The value is shown to viewers, who could use it to test guesses at a secret that it depends on. Masking a whole
     # stack trace would slow down every move, so it is done only if the message counts.
     chain = parse_error_text(text)
-    if not any(exception.frames for exception in chain) and (masked := mask_text(text)) != text:
+    if not any(exception.frames for exception in chain) and (masked := mask_text(hide(text))) != text:
         text, chain = masked, parse_error_text(masked)
+    chain = python.remove_retry_wrappers(chain)
     primary = chain[0]
-    pattern = normalize_message(primary.message)
     location = next((frame for exception in chain for frame in exception.frames), "")
-    # A sorted set, because the members of an exception group vary in order and number.
-    parts = [*_get_signature(primary), *sorted({" ".join(_get_signature(exception)) for exception in chain})]
+    codes = [find_codes(exception, hide) for exception in chain]
+    # Sorted sets, because the members of an exception group vary in order and number. A code counts once, whether the
+    # client has stored it or a message has it.
+    signatures = [f"{_get_signature(exception)} {find_phrase(exception, hide)}" for exception in chain]
+    parts = [signatures[0], *sorted(set(signatures))]
+    parts += sorted({code.removeprefix("HTTP ") for exception_codes in codes for code in exception_codes})
     if not location:
-        parts += pattern.key, mask_text(message_type)
-    statements = sorted({normalize_statement(exception.source) for exception in chain if exception.source})
+        parts += normalize_message(primary.message).key, mask_source(message_type)
+    sources = {exception.source for exception in chain if not _INTERRUPTION.search(exception.type)}
+    statements = sorted({normalize_statement(source) for source in sources if source})
+
+    shown_codes = codes[0]
     if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
-        primary, pattern = headline, normalize_message(headline.message)
-    title = primary.type.rpartition(".")[2] + (f" [{primary.code}]" if primary.code else "")
+        primary, shown_codes = headline, find_codes(headline, hide)
+    title = primary.type.rpartition(".")[2]
+    if title and shown_codes and shown_codes[0] != title:
+        title += f" [{primary.code or shown_codes[0]}]"
     return Fingerprint(
         value=custom_value or _hash("\n".join([*parts, *statements])),
         site=custom_value or _hash("\n".join(parts)),
         version=VERSION,
-        title=(title or pattern.text or _describe_cause(cause, reason))[:MAX_TITLE_LENGTH],
-        pattern=pattern.text,
+        title=(title or normalize_message(primary.message).text or _describe_cause(cause, reason))[:MAX_TITLE_LENGTH],
         message=primary.message,
         location=location[:MAX_LOCATION_LENGTH],
     )
@@ -118,9 +149,9 @@ def cause_fingerprint(cause: str, reason: int) -> str:
     return _hash(f"cause:{cause}:{reason}")
 
 
-def _get_signature(exception: ParsedException) -> list[str]:
-    name = mask_text(exception.type.replace("<locals>.", ""))
-    return [f"{name} [{mask_text(exception.code)}]", *map(mask_text, exception.frames)]
+def _get_signature(exception: ParsedException) -> str:
+    names = [exception.type.replace("<locals>.", ""), *exception.frames]
+    return " ".join(map(mask_source, names))
 
 
 def _hash(text: str) -> str:

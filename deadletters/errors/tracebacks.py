@@ -8,20 +8,18 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from itertools import groupby
+from itertools import groupby, pairwise
+
+from deadletters.common.failures.frames import find_application_path, is_application_file
 
 _GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
-_FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line (?P<line>\d+)')
+_FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line (?P<line>\d+)(?:, in (?P<function>.+))?')
 # Node's "at f (/a.js:1:2)", .NET's "at F() in /a.cs:line 1", Ruby's "from /a.rb:1:in" and Go's "/a.go:1".
 _OTHER_FRAME = re.compile(
     r"\s*(?:at (?:.*\) in |.*\(|async )?|from )?(?:file://)?(?P<file>(?:[A-Za-z]:)?[^\s():]+):(?:line )?(?P<line>\d+)"
 )
 _OTHER_LIBRARY_PATH = re.compile(r"[\\/](?:node_modules|vendor|gems|pkg[\\/]mod)[\\/]")
 _MAX_FRAME_LENGTH = 1_000
-_LIBRARY_PATH = re.compile(
-    r"site-packages|dist-packages|[\\/]lib\d*[\\/]python\d|^<"
-    r"|[\\/]queues[\\/](?:drainer[\\/]|perspectives\.py|task_backend\.py|core[\\/]calling\.py)"
-)
 _HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):$")
 _REPEATED_FRAME = re.compile(r"\s*\[Previous line repeated \d+ more times?\]$")
 _GROUP_MEMBER = re.compile(r"\+(?:-\+)?-{10,} (?:\d+|\.\.\.) -{10,}$")
@@ -90,6 +88,13 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     lines = text.split("\n")
     start = next((index for index, line in enumerate(lines) if _HEADER.match(_GROUP_MARGIN.sub("", line))), len(lines))
     summary = "\n".join(lines[:start]).strip()
+    frames = [
+        (frame["file"], frame["function"] or "", source)
+        for line, source in pairwise(lines)
+        if (frame := _FRAME.match(_GROUP_MARGIN.sub("", line)))
+    ]
+    if application_path := find_application_path(frames):
+        in_app_paths = [*in_app_paths, application_path]
 
     # Python's separators introduce an outer exception, so those sections are reversed. The other separators
     # introduce an inner exception, which keeps its position within the section.
@@ -126,7 +131,7 @@ def parse_application_frame(text: str, in_app_paths: Sequence[str] = ()) -> tupl
 
 
 def _is_in_app(file: str, in_app_paths: Sequence[str]) -> bool:
-    return file.startswith(tuple(in_app_paths)) or not _LIBRARY_PATH.search(file)
+    return file.startswith(tuple(in_app_paths)) or is_application_file(file)
 
 
 def _parse_separator(line: str) -> Relation | None:
@@ -162,8 +167,9 @@ def _split_exception(lines: Sequence[str], summary: str, in_app_paths: Sequence[
 def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[tuple[PartKind, list[str]]]:
     """Return one block per frame, including its source lines, and one per other line."""
     blocks: list[tuple[PartKind, list[str]]] = []
+    has_margin = any(map(_GROUP_MARGIN.match, lines[:3]))  # Otherwise, "+" and "|" are operators.
     for line in lines:
-        content = _GROUP_MARGIN.sub("", line)
+        content = _GROUP_MARGIN.sub("", line) if has_margin else line
         if frame := _FRAME.match(content):
             in_app = _is_in_app(frame["file"], in_app_paths)
             blocks.append((PartKind.IN_APP if in_app else PartKind.LIBRARY, [line]))

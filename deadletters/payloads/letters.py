@@ -36,7 +36,7 @@ from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
 from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
-VERSION = 3
+VERSION = 4
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
 
 MAX_JSON_LENGTH = 1024 * 1024

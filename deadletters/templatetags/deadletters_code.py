@@ -37,7 +37,10 @@ class FrameLexer(RegexLexer):
     tokens = {
         "root": [
             (
-                r'^([ |]{0,40}File ")([^"\n]{1,500})(", line )(\d{1,9})(, in )(.{1,200}\n)( {4}.{1,200}\n)?',
+                (
+                    r'^([ |]{0,40}File ")([^"\n]{1,500})(", line )(\d{1,9})(, in )(.{1,200}\n)'
+                    r"((?: {4}(?![|+] |\s*File ).{1,200}\n){1,50})?"
+                ),
                 bygroups(Comment, Name.Namespace, Comment, Number, Comment, Name.Function, using(PythonLexer)),
             ),
             (r"^([ \t]{1,40}at )([^\n(]{1,500})(.*\n)", bygroups(Comment, Name.Function, Comment)),

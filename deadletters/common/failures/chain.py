@@ -1,11 +1,18 @@
 """Traverse an exception's causes, contexts and exception groups."""
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
-from deadletters.common.introspect import safe_getattr, safe_isinstance
+from deadletters.common.introspect import qualified_name, safe_getattr, safe_isinstance
 
 MAX_NODES = 10_000
+
+RETRY_WRAPPER = re.compile(
+    r"celery\.exceptions\.(?:Retry|Reject)"
+    r"|(?:[\w.]+\.)?(?:Max|TooMany)?Retr(?:y|ies)(?:Exceeded|Exhausted|(?:Exceeded|Exhausted)?(?:Error|Exception))"
+)
+"""Matches the qualified names of exceptions that only say that retries have ended. Their cause is the real error."""
 
 
 class WrapperError(Exception):
@@ -32,7 +39,7 @@ def walk(exc: BaseException) -> Iterator[BaseException]:
 
 def _get_linked(node: BaseException) -> list[BaseException]:
     members = safe_getattr(node, "exceptions") if safe_isinstance(node, BaseExceptionGroup) else ()
-    wrapped = node.wrapped if safe_isinstance(node, WrapperError) else None
+    wrapped = node.wrapped if safe_isinstance(node, WrapperError) else _get_last_attempt_error(node)
     cause = safe_getattr(node, "__cause__")
     context = (
         None
@@ -41,3 +48,14 @@ def _get_linked(node: BaseException) -> list[BaseException]:
     )
     linked: list[Any] = [*(members if safe_isinstance(members, tuple) else ()), wrapped, cause, context]
     return [exc for exc in linked if safe_isinstance(exc, BaseException)]  # A subclass can override these attributes.
+
+
+def _get_last_attempt_error(node: BaseException) -> BaseException | None:
+    """Return the error that a retry wrapper holds. Python links them only if it is raised in an `except` block."""
+    if not RETRY_WRAPPER.fullmatch(qualified_name(type(node))):
+        return None
+    candidates = [safe_getattr(node, name) for name in ("exc", "reason", "cause", "last_exception")]
+    exc_info = safe_getattr(safe_getattr(node, "last_attempt"), "value")  # The `retrying` package
+    if type(exc_info) is tuple:
+        candidates += exc_info[1:2]
+    return next((error for error in candidates if safe_isinstance(error, BaseException)), None)

@@ -1,6 +1,7 @@
 """Extract an error code from an exception, by duck typing so that client libraries need not be installed."""
 
 import re
+from inspect import getattr_static
 
 from deadletters.common.introspect import as_plain_str, qualified_name, safe_getattr, safe_isinstance
 
@@ -10,14 +11,30 @@ _ERROR_STATUSES = range(400, 600)
 
 
 def get_error_code(exc: BaseException) -> str | None:
-    """Return the SQLSTATE, HTTP status or `code` attribute, such as "23505", "HTTP 503" or "card_declined"."""
+    """Return the SQLSTATE, or the HTTP status and the library's code: "23505" or "HTTP 429, insufficient_quota"."""
     sqlstate = get_sqlstate(exc)
     if not sqlstate and qualified_name(type(exc)).startswith("django.db."):
         sqlstate = get_sqlstate(safe_getattr(exc, "__cause__"))  # Django wraps the driver's exception.
     if sqlstate:
         return sqlstate
     status = get_http_status(exc)
-    return f"HTTP {status}" if status else _if_matches(safe_getattr(exc, "code"), _CODE)
+    # Beside a status, a `code` property is a deprecated alias that issues a warning, as in aiohttp.
+    code = getattr_static(exc, "code", None) if status else safe_getattr(exc, "code")
+    error = safe_getattr(exc, "error")  # The parsed response of Stripe or Azure
+    candidates = [
+        safe_getattr(error, "decline_code"),
+        code,
+        safe_getattr(exc, "error_code"),
+        safe_getattr(error, "code"),
+    ]
+    errors = safe_getattr(exc, "errors") if status else None
+    if type(errors) is list and errors and type(errors[0]) is dict:  # Google's APIs, and JSON:API
+        candidates += errors[0].get("reason"), errors[0].get("code")
+    for value in candidates:
+        is_number = type(value) is int and 0 < abs(value) < 1_000_000 and value != status
+        if name := str(value) if is_number and safe_isinstance(exc, Exception) else _if_matches(value, _CODE):
+            return f"HTTP {status}, {name}" if status else name
+    return f"HTTP {status}" if status else None
 
 
 def get_sqlstate(exc: BaseException) -> str | None:

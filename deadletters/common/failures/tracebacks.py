@@ -3,14 +3,19 @@
 Unlike Python's own format, the outermost exception comes first and its causes follow.
 """
 
+import linecache
 import re
 import traceback
 from collections.abc import Sequence
-from types import FrameType, TracebackType
+from functools import lru_cache
+from textwrap import indent
+from types import CodeType, FrameType, TracebackType
+from typing import NamedTuple
 
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.chain import WrapperError, walk
 from deadletters.common.failures.codes import get_error_code
+from deadletters.common.failures.frames import find_application_path, is_application_file, read_statement
 from deadletters.common.introspect import as_plain_str, class_name, qualified_name, safe_getattr, safe_isinstance
 from deadletters.common.text import excerpt, safe_str, truncation_marker
 
@@ -21,6 +26,15 @@ MAX_WRAPPERS = 100
 """The maximum number of nested wrappers to unwrap, which guards against cycles."""
 
 _OMITTED_MODULE = re.compile(r"^(?:builtins|__main__|queues\.core\.\w+|deadletters\.common\.\w+)\.")
+
+
+class _Frame(NamedTuple):
+    """A position in a stack. Unlike Python's frames, it holds no variables, so it can be a cache key."""
+
+    file: str
+    code: CodeType
+    line_number: int
+    instruction: int
 
 
 def format_summary(exc: BaseException) -> str:
@@ -52,12 +66,16 @@ def format_chain(
 ) -> str:
     """Format each exception's stack, summary and notes. Return "" if that would only repeat the summary of `exc`."""
     chain = list(walk(exc))
-    if len(chain) == 1 and not callers and not _get_frames(exc) and not _get_notes(exc):
+    stacks = [_get_frames(node, callers if node is exc else ()) for node in chain[:max_exceptions]]
+    if len(chain) == 1 and not stacks[0] and not _get_notes(exc):
         return ""
+    try:
+        texts = _format_stacks(tuple(stacks), max_frames)
+    except Exception as error:  # A module's loader can raise when it is asked for source lines.
+        texts = [f"  {len(frames):,} frames that cannot be shown: {class_name(error)}\n" for frames in stacks]
     parts = []
-    for node in chain[:max_exceptions]:
+    for node, stack in zip(chain, texts, strict=False):
         summary = excerpt("\n".join([format_summary(node), *_get_notes(node)]), max_summary_length)
-        stack = _format_stack([*(callers if node is exc else ()), *_get_frames(node)], max_frames)
         parts.append(f"{HEADER}\n{stack}{summary}" if stack else summary)
     if len(chain) > max_exceptions:
         parts.append(truncation_marker(len(chain), "exceptions in all"))
@@ -73,24 +91,45 @@ def _get_notes(exc: BaseException) -> list[str]:
     return texts if len(notes) <= MAX_NOTES else [*texts, truncation_marker(len(notes), "notes")]
 
 
-def _get_frames(node: BaseException) -> list[tuple[FrameType, int]]:
+def _get_frames(node: BaseException, callers: Sequence[tuple[FrameType, int]]) -> tuple[_Frame, ...]:
+    entries = [(frame, line_number, -1) for frame, line_number in callers]
     trace = safe_getattr(node, "__traceback__")
-    return list(traceback.walk_tb(trace)) if safe_isinstance(trace, TracebackType) else []
+    while safe_isinstance(trace, TracebackType):
+        entries.append((trace.tb_frame, trace.tb_lineno, trace.tb_lasti))
+        trace = trace.tb_next
+    frames = []
+    for frame, line_number, instruction in entries:
+        linecache.lazycache(frame.f_code.co_filename, frame.f_globals)  # The source can be in a ZIP file.
+        frames.append(_Frame(frame.f_code.co_filename, frame.f_code, line_number or 0, instruction))
+    return tuple(frames)
 
 
-def _format_stack(frames: Sequence[tuple[FrameType, int]], limit: int) -> str:
-    """Format up to `limit` frames. Two thirds are taken from the end, where the exception was raised."""
-    if len(frames) <= limit:
-        return _format_frames(frames)
-    head = limit // 3
-    tail = limit - head
-    return (
-        f"{_format_frames(frames[:head])}  {truncation_marker(len(frames), 'frames')}\n{_format_frames(frames[-tail:])}"
+@lru_cache(maxsize=64)
+def _format_stacks(stacks: tuple[tuple[_Frame, ...], ...], limit: int) -> list[str]:
+    """Format up to `limit` frames of each stack. Two thirds are taken from the end, where the exception was raised."""
+    frames = [frame for stack in stacks for frame in stack]
+    for file in {frame.file for frame in frames}:
+        linecache.checkcache(file)
+    path = find_application_path(
+        [(file, code.co_name, linecache.getline(file, line)) for file, code, line, _ in frames]
     )
+    texts = []
+    for stack in stacks:
+        head = limit // 3
+        parts = [stack] if len(stack) <= limit else [stack[:head], stack[head - limit :]]
+        marker = f"  {truncation_marker(len(stack), 'frames')}\n"
+        texts.append(marker.join(_format_frames(part, path) for part in parts))
+    return texts
 
 
-def _format_frames(frames: Sequence[tuple[FrameType, int]]) -> str:
-    try:
-        return "".join(traceback.StackSummary.extract(iter(frames)).format())
-    except Exception as exc:  # A module's loader can raise when it is asked for source lines.
-        return f"  {len(frames):,} frames that cannot be shown: {class_name(exc)}\n"
+def _format_frames(frames: Sequence[_Frame], application_path: str) -> str:
+    """Format one line of each frame, but the whole statement of the innermost application frame."""
+    entries = [traceback.FrameSummary(frame.file, frame.line_number, frame.code.co_name) for frame in frames]
+    for index, frame in reversed(list(enumerate(frames))):
+        if is_application_file(frame.file, application_path):
+            heading = f'  File "{frame.file}", line {frame.line_number}, in {frame.code.co_name}'
+            text = f"{heading}\n{indent(read_statement(*frame), '    ')}".rstrip()
+            return "".join(
+                [*traceback.format_list(entries[:index]), f"{text}\n", *traceback.format_list(entries[index + 1 :])]
+            )
+    return "".join(traceback.format_list(entries))

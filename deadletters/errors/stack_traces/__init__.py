@@ -5,6 +5,7 @@ Each language has a module with a `parse` function, which returns an empty list 
 
 import re
 
+from deadletters.common.failures.chain import RETRY_WRAPPER
 from deadletters.common.text import escape_controls
 from deadletters.errors.stack_traces import dotnet, go, java, node, python, ruby
 from deadletters.errors.stack_traces.base import ParsedException
@@ -30,8 +31,14 @@ def clean_error_text(text: str) -> str:
 
 
 def find_headline(text: str) -> ParsedException:
-    """Return the exception by which an error is shown: the outermost for Python, and otherwise the root cause."""
-    return parse_error_text(python.trim_to_outermost(text))[0]
+    """Return the exception by which an error is shown.
+
+    For Python this is the outermost one that is not a retry wrapper, and for other languages the root cause.
+    """
+    outermost = parse_error_text(python.trim_to_outermost(text))[0]
+    if RETRY_WRAPPER.fullmatch(outermost.type) and len(chain := parse_error_text(text)) > 1:
+        return python.remove_retry_wrappers(chain)[0]
+    return outermost
 
 
 def has_stored_error(text: str) -> bool:

@@ -25,6 +25,7 @@ class ParsedException:
         type: The qualified class name, or "" if the text names none.
         code: An error code such as a SQLSTATE, or "".
         message: The first line of the message.
+        details: The other lines of the message, for Python only.
         frames: Distinct application frames without line numbers, innermost first.
         source: The lines that a Python traceback prints below the first of those frames.
     """
@@ -32,6 +33,7 @@ class ParsedException:
     type: str = ""
     code: str = ""
     message: str = ""
+    details: Sequence[str] = ()
     frames: Sequence[str] = ()
     source: str = ""
 

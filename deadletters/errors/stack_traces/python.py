@@ -3,9 +3,11 @@
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from itertools import dropwhile, pairwise
+from itertools import dropwhile, pairwise, takewhile
 from typing import NamedTuple
 
+from deadletters.common.failures.chain import RETRY_WRAPPER
+from deadletters.common.failures.frames import find_application_path, is_application_file
 from deadletters.errors.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
 
 MAX_FRAMES = 10
@@ -22,17 +24,6 @@ _OUTER_FOLLOWS = ("The above exception was the direct cause of", "During handlin
 _END_OF_QUOTE = re.compile(r'|"""| +\+-+')
 _TRUNCATED_MIDDLE = re.compile(r"… \((?:cut|truncated), [\d,]+ characters\) …")
 
-# Separate from the display rules in `tracebacks`, which can change without affecting fingerprints.
-_LIBRARY_PATH = re.compile(
-    r"[\\/](?:site|dist)-packages[\\/]"
-    r"|[\\/]lib(?:64)?[\\/]python\d[\d.]*t?[\\/]"
-    r"|[\\/]Python\d+[\\/]Lib[\\/]"
-    r"|(?:^|[\\/])queues[\\/](?:core|drainer|store|task_backend|transports)(?:[\\/]|\.py)"
-    r"|(?:^|[\\/])deadletters.common[\\/]"
-    r"|^<"
-)
-_PACKAGE_PATH = re.compile(r".*[\\/](?:site|dist)-packages[\\/](?P<package>[^\\/]+)[\\/]")
-_HANDLER_PATH = re.compile(r"[\\/]handlers(?:\.py$|[\\/][^\\/]+$)")
 # Since Python 3.12 (PEP 709), most comprehensions have no frame.
 _COMPREHENSIONS = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>", "<genexpr>"})
 
@@ -54,20 +45,24 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     """Return at least one exception, outermost first. The lines need not contain a traceback."""
     # The lines on either side of a truncation marker may be incomplete.
     markers = {index for index, line in enumerate(lines) if _TRUNCATED_MIDDLE.fullmatch(line)}
+    has_group = any("Exception Group Traceback" in line for line in lines)  # Otherwise, "+" and "|" are operators.
     lines = [
-        _GROUP_MARGIN.sub("", line)
+        _GROUP_MARGIN.sub("", line) if has_group else line
         for index, line in enumerate(lines)
         if index == 0 or markers.isdisjoint((index - 1, index + 1))
     ]
     start = next((index for index, line in enumerate(lines) if HEADER.match(line)), len(lines))
     stacks = _read_stacks(lines[start:] if start < len(lines) else lines[1:])
-    package = _find_application_package([frame.file for _, frames in stacks for frame in frames])
-    chain = [_locate(exception, frames, package) for exception, frames in stacks]
+    path = find_application_path(
+        [(file, function, "".join(source)) for _, frames in stacks for file, function, source in frames]
+    )
+    chain = [_locate(exception, frames, path) for exception, frames in stacks]
     if start == 0:
         return chain or [ParsedException(message=_first_nonblank(lines[1:]))]
 
     # The drainer repeats the outermost exception above the traceback, with a longer message.
-    summary = parse_exception_line(lines[0], expect_type=bool(chain))
+    details = list(takewhile(lambda line: not _INNER_FOLLOWS.match(line), lines[1:start]))
+    summary = replace(parse_exception_line(lines[0], expect_type=bool(chain)), details=details)
     if not summary.message.strip():
         summary = replace(summary, message=_first_nonblank(lines[1:start]))
     if chain and (chain[0].type, chain[0].code) == (summary.type, summary.code):
@@ -75,6 +70,16 @@ def parse_chain(lines: Sequence[str]) -> list[ParsedException]:
     if chain and not summary.type:
         return chain
     return [summary, *chain]
+
+
+def remove_retry_wrappers(chain: list[ParsedException]) -> list[ParsedException]:
+    """Return a chain from its real error on. If that has no application frames, it gets those of its wrapper."""
+    error, index = chain[0], 1
+    while index < len(chain) and chain[index].type and RETRY_WRAPPER.fullmatch(error.type):
+        cause = chain[index]
+        error = cause if cause.frames else replace(cause, frames=error.frames, source=error.source)
+        index += 1
+    return [error, *chain[index:]]
 
 
 def starts_with_summary(text: str) -> bool:
@@ -129,6 +134,7 @@ def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame
     """Return each exception with all of its frames, outermost exception first."""
     sections: list[list[tuple[ParsedException, list[Frame]]]] = [[]]
     frames: list[Frame] | None = None  # None while no exception line is expected.
+    details: list[str] = []
     after_truncation = False
     for line in lines:
         if HEADER.match(line):
@@ -148,23 +154,19 @@ def _read_stacks(lines: Iterable[str]) -> list[tuple[ParsedException, list[Frame
             frames[-1].source.append(line)
         elif frames is not None and line.strip() and not line.startswith(("  ", "… (")):
             # Ignore the partial stack of an inner exception: how much of it survives depends on message lengths.
+            details = []
             if not after_truncation or not sections[-1]:
-                sections[-1].append((parse_exception_line(line, expect_type=True), frames))
+                exception = replace(parse_exception_line(line, expect_type=True), details=details)
+                sections[-1].append((exception, frames))
             frames, after_truncation = None, False
+        elif frames is None and not after_truncation:
+            details.append(line)
     return [stack for section in reversed(sections) for stack in section]
 
 
-def _find_application_package(files: Sequence[str]) -> str | None:
-    """Recognize an application installed in site-packages by its `handlers` module."""
-    if not all(map(_LIBRARY_PATH.search, files)):
-        return None
-    matches = (_PACKAGE_PATH.match(file) for file in files if _HANDLER_PATH.search(file))
-    return next((match["package"] for match in matches if match and match["package"] != "queues"), None)
-
-
-def _locate(exception: ParsedException, frames: Sequence[Frame], package: str | None) -> ParsedException:
+def _locate(exception: ParsedException, frames: Sequence[Frame], application_path: str) -> ParsedException:
     """Add "directory/file:function" for each application frame, and the source of the innermost one."""
-    frames = [frame for frame in reversed(frames) if is_application_file(frame.file, package)]
+    frames = [frame for frame in reversed(frames) if is_application_file(frame.file, application_path)]
     names = (
         f"{'/'.join(split_path(file)[-2:])}:{function.rpartition('<locals>.')[2]}"
         for file, function, _ in frames
@@ -173,11 +175,6 @@ def _locate(exception: ParsedException, frames: Sequence[Frame], package: str | 
     return (
         with_frames(replace(exception, source="\n".join(frames[0].source)), names, MAX_FRAMES) if frames else exception
     )
-
-
-def is_application_file(file: str, package: str | None) -> bool:
-    match = _PACKAGE_PATH.match(file)
-    return match["package"] == package if match else not _LIBRARY_PATH.search(file)
 
 
 def _first_nonblank(lines: Iterable[str]) -> str:

@@ -261,15 +261,15 @@ def test_blank_error_uses_cause_and_reason() -> None:
 def test_fingerprints_are_stable() -> None:
     """Changing these values splits existing groups, so it requires a new VERSION."""
     assert cause_fingerprint("worker_lost", 6) == "88f267302c1db4b5"
-    assert get_hash(format_error(*BASE, LIBRARY_FRAME)) == "e63d9f1d9d39eb85"
+    assert get_hash(format_error(*BASE, LIBRARY_FRAME)) == "ef7ab9932c8b61f4"
     assert (
         get_hash(
             format_error(*BASE, causes=(format_exception("psycopg.errors.UniqueViolation [23505]: x", LIBRARY_FRAME),))
         )
-        == "3f063d4651cf491f"
+        == "7f94de50b10de9e6"
     )
-    assert get_hash("shop.Declined: no funds on card 4242 at 2026-01-31T10:00:00Z") == "4d4d4e1805cda1f3"
-    assert get_hash("exceeded retry limit") == "de5627d8d13f3c68"
+    assert get_hash("shop.Declined: no funds on card 4242 at 2026-01-31T10:00:00Z") == "32d178be7e113551"
+    assert get_hash("exceeded retry limit") == "0f9a21bc8092a0cf"
 
 
 def test_location_is_innermost_application_frame() -> None:
