@@ -171,6 +171,9 @@ class PlanOptions(Body):
     )
     include_held = serializers.BooleanField(required=False)
     skip_warned = serializers.BooleanField(required=False, help_text="Skip the letters that have warnings.")
+    accept_logged_errors = serializers.BooleanField(
+        required=False, help_text="Close a letter as redelivered if its Celery task logs an error and returns."
+    )
     starts_at = TimeField(**CLEARABLE)
 
 

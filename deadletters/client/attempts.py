@@ -36,6 +36,7 @@ from deadletters.client.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADE
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
+from deadletters.common.failures.warnings import CAUGHT_WARNING
 from deadletters.common.tokens import TOKEN_HEADER
 
 WORK_DONE_WARNING = (
@@ -47,8 +48,9 @@ RETRY_NOT_SENT_WARNING = (
     "recovery runs the task twice."
 )
 REUSED_ID_WARNING = "Before it failed, the task sent itself again with the same ID. That message may do the work."
-CAUGHT_WARNING = (
-    "The task handled an error itself, so it may have done some or all of its work. Recovery runs the whole task again."
+RECOVERY_LOGGED_WARNING = (
+    "A recovery of this task logged an error and returned, so the work may have been done. If the error is harmless, "
+    'choose "Accept logged errors" when you recover other letters of this task.'
 )
 RESENT_WARNING = "The task sent another task with the same name. If that was a retry, it may do the work."
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
@@ -70,7 +72,7 @@ class Outcome:
 
     `state` is one of Celery's states. RETRY means that another message decides, which may also be a redelivery or a
     replacement. Only FAILURE has a `failure`. `has_logged_error` means that the task returned after logging an error,
-    whether or not that is its failure.
+    whether or not that is its failure. `has_returned` marks a failure that Celery has treated as a success.
     """
 
     state: str
@@ -78,6 +80,7 @@ class Outcome:
     reason: SourceReason = SourceReason.TASK_RAISED
     warnings: tuple[str, ...] = ()
     has_logged_error: bool = False
+    has_returned: bool = False
     error_classes: tuple[str, ...] = ()
     """The result of `list_error_classes` for the exception of a failure."""
 
@@ -124,7 +127,8 @@ class Attempt:
     def observe(self) -> Iterator[None]:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
-        previous_errors = current_errors.set(CaughtErrors(self.is_opted_in, self.earlier_error, self.excluded_errors))
+        keeps_logged = self.is_opted_in or self.recovery is not None
+        previous_errors = current_errors.set(CaughtErrors(keeps_logged, self.earlier_error, self.excluded_errors))
         try:
             yield
         finally:
@@ -308,13 +312,28 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
 
 def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> Outcome:
     """Interpret an attempt that logged or reported an error, and then returned or raised Ignore."""
-    has_logged_error = errors.has_logged and state == states.SUCCESS
+    has_returned = state == states.SUCCESS
+    has_logged_error = errors.has_logged and has_returned
     if errors.chosen is None:
         return Outcome(state, has_logged_error=has_logged_error)
-    reason = SourceReason.ERROR_LOGGED if errors.chosen.record else SourceReason.FAILURE_REPORTED
-    warnings = (CAUGHT_WARNING, RESENT_WARNING) if attempt.published else (CAUGHT_WARNING,)
-    failure, classes = errors.describe(errors.chosen), list_error_classes(errors.chosen.error)
-    return Outcome(states.FAILURE, failure, reason, warnings, has_logged_error=has_logged_error, error_classes=classes)
+    if errors.chosen.record is None:
+        reason, warning = SourceReason.FAILURE_REPORTED, CAUGHT_WARNING
+    elif attempt.is_opted_in:
+        reason, warning = SourceReason.ERROR_LOGGED, CAUGHT_WARNING
+    elif has_returned:
+        reason, warning = SourceReason.RECOVERY_LOGGED_ERROR, RECOVERY_LOGGED_WARNING
+    else:  # A recovery that raises Ignore reopens its letter anyway.
+        return Outcome(state)
+    warnings = (warning, RESENT_WARNING) if attempt.published else (warning,)
+    return Outcome(
+        states.FAILURE,
+        errors.describe(errors.chosen),
+        reason,
+        warnings,
+        has_logged_error=has_logged_error,
+        has_returned=has_returned,
+        error_classes=list_error_classes(errors.chosen.error),
+    )
 
 
 def _find_first_error(error: BaseException) -> BaseException:

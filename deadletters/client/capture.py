@@ -30,6 +30,7 @@ from deadletters.client.messages import (
     CELERY_FORMAT,
     ORIGINAL_PROPERTY,
     ROUTING_HEADER,
+    WORKFLOW_SENT_HEADER,
     Recovery,
     find_queues,
     get_routing,
@@ -39,6 +40,7 @@ from deadletters.common import typed_json
 from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import safe_str
@@ -167,6 +169,7 @@ class Capture:
         warnings: Sequence[str] = (),
         is_acknowledged: bool = False,
         is_rejected: bool = False,
+        is_workflow_sent: bool = False,
     ) -> None:
         """Write a message that a worker received to the spool, without decoding it.
 
@@ -192,12 +195,16 @@ class Capture:
             "compression": None if message.errors else headers.pop("compression", None),
             "time_limits": time_limits,
         }
+        if type(payload) is dict and type(payload.get("eta")) is str:  # Protocol 1.
+            properties[ORIGINAL_PROPERTY]["eta"] = payload["eta"]
         if len(names) != 1:
             properties |= {name: message.delivery_info.get(name) or "" for name in ("exchange", "routing_key")}
             warnings = [*warnings, UNKNOWN_QUEUE_WARNING]
         recovery = Recovery.from_headers(headers, task_id)
         if recovery and recovery.is_replacement:
             task_id, warnings = recovery.task_id, [*warnings, REPLACEMENT_WARNING]
+        if is_workflow_sent:
+            headers[WORKFLOW_SENT_HEADER], warnings = task_id, [*warnings, WORKFLOW_SENT_WARNING]
         if reason is SourceReason.TASK_RAISED and attempts > 1:
             reason = SourceReason.FAILED_AFTER_RETRIES
         record = {

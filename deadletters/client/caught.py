@@ -25,7 +25,7 @@ from deadletters.common.text import excerpt, safe_str, unprintable
 
 _TRACE_MODULE = "celery.app.trace"
 _SIGNAL_MODULE = "celery.utils.dispatch.signal"
-_INFRASTRUCTURE = ("amqp.", "billiard.", "celery.", "kombu.", "deadletters.client.")
+_INFRASTRUCTURE = ("amqp.", "billiard.", "celery.", "kombu.", "opentelemetry.", "sentry_sdk.", "deadletters.client.")
 _MAX_FACTORIES = 20
 _MAX_MESSAGE_LENGTH = 2_000
 

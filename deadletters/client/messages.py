@@ -2,6 +2,8 @@
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from kombu.entity import Queue
@@ -19,6 +21,8 @@ REPLACEMENT_HEADER = "deadletters-replacement-id"
 """The ID of a task that carries the token because a recovered task has replaced itself, with it or its workflow."""
 ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
+WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
+"""The ID of a task whose workflow Celery has already continued. Its letter keeps this header for every recovery."""
 ORIGINAL_PROPERTY = "deadletters"
 """The key, among a letter's properties, of the facts about its message that are neither headers nor properties."""
 
@@ -43,8 +47,16 @@ def restart_task(
 
     `task_id` is needed for protocol 1. Without `time_limits`, those of the task's code apply.
     """
-    fresh_start = {"retries": 0, "eta": None, "expires": None, "timelimit": time_limits or [None, None]}
+    eta = headers["eta"] if _is_past(headers.get("eta")) else None  # A task can read it as its scheduled time.
+    fresh_start = {"retries": 0, "eta": eta, "expires": None, "timelimit": time_limits or [None, None]}
     return {**headers, **fresh_start, **ARGUMENT_HEADERS, RECOVERED_TASK_HEADER: task_id or headers.get("id")}
+
+
+def _is_past(eta: Any) -> bool:
+    with suppress(TypeError, ValueError):
+        time = datetime.fromisoformat(eta)
+        return time.year >= 1970 and time.replace(tzinfo=time.tzinfo or UTC) <= datetime.now(UTC)
+    return False
 
 
 class Recovery(NamedTuple):

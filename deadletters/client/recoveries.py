@@ -82,6 +82,7 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
     }
     if task_id := _get_task_id(message):
         # These headers also override the fields in the body of a protocol 1 message.
+        headers.setdefault("eta", original.get("eta"))
         headers = restart_task(headers, task_id=task_id, time_limits=original.get("time_limits"))
     headers[TOKEN_HEADER] = message.token
     body = message.body

@@ -30,6 +30,7 @@ from deadletters.client.capture import Capture, describe_decode_error
 from deadletters.client.error_classes import name_classes
 from deadletters.client.messages import EXPECTED_KEY, ROUTING_HEADER, Recovery, is_redelivered
 from deadletters.client.reporter import Dashboard, Reporter
+from deadletters.client.workflows import decode_without_workflow, get_workflow, has_later_steps, skips_workflow
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
@@ -107,6 +108,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     is_recorded = False
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
+        if skips_workflow(message):  # Here, because this process tells the workflow about a time limit or a crash.
+            kwargs |= {"body": decode_without_workflow(message), "decoded": True}
         super().__init__(message, *args, **kwargs)
         self.consumer = self.consumers[self.app]
         self.recovery = Recovery.from_headers(message.headers, self.id)
@@ -254,6 +257,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     queues=self.consumer.get_all_queues(),
                     payload=self.message.payload,
                     time_limits=self.find_sender_limits(outcome),
+                    is_workflow_sent=self.has_returned and has_later_steps(self.message),
                     worker=self.hostname,
                     attempts=self.create_attempt().retries + 1,
                     warnings=warnings,
@@ -281,10 +285,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
             return replace(failure, detail={EXPECTED_KEY: True, **failure.detail})  # First, in case it is truncated.
         return failure
 
+    @property
+    def has_returned(self) -> bool:
+        return bool(self.outcome and self.outcome.has_returned)
+
     def find_warnings(self) -> Iterator[str]:
-        payload = self.message.payload  # Celery decoded and cached this on arrival.
-        canvas = payload if isinstance(payload, dict) else payload[2]
-        if isinstance(canvas, dict):
+        if not (self.has_returned or skips_workflow(self.message)):
+            canvas = get_workflow(self.message)
             chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
             if canvas.get("chord") or any(_has_chord(link) for link in chain or ()):
                 yield CHORD_WARNING

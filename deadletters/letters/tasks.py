@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
-from deadletters.client.messages import is_task
+from deadletters.client.messages import WORKFLOW_SENT_HEADER, is_task
 from deadletters.common.calls import read_arguments
 from deadletters.common.text import escape_controls
 from deadletters.payloads.letters import MaskedLetter
@@ -33,6 +33,7 @@ class Task:
         fields: Celery's fields, from the headers and the body of either protocol. Empty for any other task.
         queue: The queue of a django.tasks task, or "".
         has_more: Some or all of the arguments cannot be shown.
+        is_workflow_sent: Celery has continued the workflow, so a recovery skips it.
     """
 
     name: str
@@ -40,6 +41,7 @@ class Task:
     fields: dict[str, Any]
     queue: str
     has_more: bool
+    is_workflow_sent: bool
 
     @property
     def has_unnamed(self) -> bool:
@@ -107,6 +109,7 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
         arguments=texts,
         has_more=arguments is None or len(arguments) > MAX_ARGUMENTS,
         fields=fields,
+        is_workflow_sent=contents.headers.get(WORKFLOW_SENT_HEADER, "") == fields.get("id"),
         queue=str(contents.headers.get("task-queue", "")),
     )
 

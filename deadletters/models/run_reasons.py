@@ -35,7 +35,7 @@ class StopReason(models.TextChoices):
 
 
 class ItemReason(models.TextChoices):
-    """Why an item was skipped or timed out. Most codes come from `sql/rejections.sql` and `sql/recover.sql`."""
+    """Why an item was not recovered. Most codes come from `sql/rejections.sql` and `sql/recover.sql`."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
     HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")
@@ -61,6 +61,7 @@ class ItemReason(models.TextChoices):
     PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
     NO_RECEIPT = "no_receipt", _("the message was redelivered, but its consumer sent no receipt")
+    LOGGED_ERROR = "logged_error", _("the task logged an error and returned, which this run accepts")
     WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")
 
     # Runs with a JSON Patch.

@@ -37,6 +37,8 @@ class Plan:
         wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.probes`.
         include_held: Also send letters that an operator has put on hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
+        accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
+            holding it as a failure. Does not apply to tasks in `fail_on_logged_error`, or to `report_failure()`.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -50,6 +52,7 @@ class Plan:
     wait_seconds: int = 0
     include_held: bool = False
     skip_warned: bool = False
+    accept_logged_errors: bool = False
     starts_at: datetime | None = None
 
     def __post_init__(self) -> None:
@@ -65,7 +68,7 @@ class Plan:
             raise field_error("stop_share", _("must be more than 0 and at most 1"))
         _validate_integer("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
         _validate_integer("wait_seconds", self.wait_seconds, 0, MAX_WAIT_SECONDS)
-        for name in ("include_held", "skip_warned"):
+        for name in ("include_held", "skip_warned", "accept_logged_errors"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
         if self.starts_at is not None and self.starts_at.tzinfo is None:
@@ -132,6 +135,8 @@ class Plan:
             parts.append(_("including held letters"))
         if self.skip_warned:
             parts.append(_("skipping letters with warnings"))
+        if self.accept_logged_errors:
+            parts.append(_("accepting logged errors"))
         return ", ".join(parts)
 
 

@@ -14,6 +14,7 @@ from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor, record
+from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
@@ -88,7 +89,8 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     store.withdraw_blocked_items(run.pk)
     return_failed_items(run, sent_before=now)
 
-    if run.items.filter(state=ItemState.RECOVERED, is_probe=True, sent_at__gte=run.waiting_since).exists():
+    has_passed = Q(state=ItemState.RECOVERED) | Q(state=ItemState.REDELIVERED, reason=ItemReason.LOGGED_ERROR)
+    if run.items.filter(has_passed, is_probe=True, sent_at__gte=run.waiting_since).exists():
         _sort_streams(run)
         _end_wait(run, cleared_at=now)
         _record(run, "run_continue", probes=run.probe_count)
@@ -131,7 +133,10 @@ def has_error_returned(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
 
 def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
     """Make the items that the outage has failed wait again, and return their number. See `sql/probes.sql`."""
-    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s)", [run.pk, sent_before]))
+    # A task that raised at first may now catch the error. Its developer has declared that to be a failure too.
+    allows_caught = run.kind == RunKind.MANUAL and not run.plan.get("skip_warned")
+    arguments = [run.pk, sent_before, [CAUGHT_WARNING, WORKFLOW_SENT_WARNING] if allows_caught else []]
+    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s, %s::text[])", arguments))
 
 
 def hold_unsent_letters(run: RecoveryRun) -> int:

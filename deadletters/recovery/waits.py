@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
-from deadletters.models.run_reasons import format_reason
+from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.operations.queries import messages, pauses
 from deadletters.recovery import patching
 from deadletters.recovery.plan import Plan
@@ -98,7 +98,7 @@ def get_wait(run: RecoveryRun) -> Wait | None:
 
 def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     """Return None once unconfirmed canaries have had time to fail again, and their connectors have checked for that."""
-    canaries = run.items.filter(state=ItemState.REDELIVERED)
+    canaries = run.items.filter(state=ItemState.REDELIVERED).exclude(reason=ItemReason.LOGGED_ERROR)
     redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
     if redelivered_at is None:
         return None

@@ -26,6 +26,17 @@ LANGUAGE sql STABLE AS $$
                'parameters', coalesce(p_old -> 'parameters', CASE WHEN p_is_same_type THEN p_new -> 'parameters' END)))
 $$;
 
+-- Returns p_metadata with the header that makes recoveries skip the task's workflow, if p_other has it.
+-- See client/workflows.py, and common/typed_json.py for $pairs.
+CREATE FUNCTION deadletters_merge_workflow_sent(p_metadata jsonb, p_other jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT CASE WHEN task_id IS NULL OR p_metadata #> '{headers, $pairs}' @> jsonb_build_array(pair) THEN p_metadata
+                WHEN p_metadata -> 'headers' ? '$pairs' THEN jsonb_insert(p_metadata, '{headers, $pairs, -1}', pair, true)
+                ELSE jsonb_set(p_metadata, '{headers, deadletters-workflow-sent}', task_id) END
+      FROM coalesce(p_other #> '{headers, deadletters-workflow-sent}', jsonb_path_query_first(
+               p_other, 'strict $.headers."$pairs"[*] ? (@[0] == "deadletters-workflow-sent")[1]', silent => true)) AS task_id,
+           jsonb_build_array('deadletters-workflow-sent', task_id) AS pair
+$$;
+
 -- Returns {"worker": ...} for the origin of a worker's report, or {} for any other origin.
 CREATE FUNCTION deadletters_get_worker(p_origin jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -75,6 +86,30 @@ BEGIN
     UPDATE deadletters_recovery_items
        SET state = 'skipped', reason = 'changed', sent_at = NULL, delayed_until = NULL, ended_at = p_now
      WHERE dead_letter_id = ANY (v_unsent) AND state = 'sent';
+END $$;
+
+-- Ends items whose task has just logged an error and returned as redelivered, if their run accepts logged errors.
+-- Their letters are closed in the same way. They keep the error and the warning, and can be reopened.
+--
+-- Locks: items and occurrences. The caller has locked the letters.
+CREATE FUNCTION deadletters_accept_logged_errors(p_items uuid[], p_now timestamptz) RETURNS void
+LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_items uuid[];
+    v_letters uuid[];
+BEGIN
+    WITH accepted AS (
+        UPDATE deadletters_recovery_items i SET state = 'redelivered', reason = 'logged_error'
+         WHERE i.item_id = ANY (p_items) AND (i.state IN ('failed_again', 'failed_differently')) IS TRUE
+           AND (SELECT r.plan @> '{"accept_logged_errors": true}' FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id)
+        RETURNING i.item_id, i.dead_letter_id
+    )
+    SELECT array_agg(item_id), array_agg(dead_letter_id) INTO v_items, v_letters FROM accepted;
+    UPDATE deadletters_occurrences o SET outcome = 'redelivered'
+     WHERE o.dead_letter_id = ANY (v_letters) AND o.recovery_item_id = ANY (v_items) AND o.recovery_ended_at = p_now;
+    UPDATE wh_dead_letters l SET recovery_status = {{RecoveryStatus.REDELIVERED}}, redelivered_at = p_now
+     WHERE l.dead_letter_id = ANY (v_letters)
+       AND (l.current_item_id = ANY (v_items) AND l.recovery_status = {{RecoveryStatus.HELD}}) IS TRUE;
 END $$;
 
 -- Creates and reopens the letters of imported messages.
@@ -139,7 +174,8 @@ BEGIN
     ), reopened AS (
         UPDATE wh_dead_letters l
            SET envelope = deadletters_set_decoded(l.envelope, m.decoded),
-               metadata = CASE WHEN NOT m.keeps_message THEN m.metadata ELSE l.metadata END
+               metadata = CASE WHEN NOT m.keeps_message THEN deadletters_merge_workflow_sent(m.metadata, l.metadata)
+                               ELSE deadletters_merge_workflow_sent(l.metadata, m.metadata) END
                           || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
                origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
                         || deadletters_merge_warnings(l.origin, m.origin) || deadletters_get_worker(m.origin)
@@ -159,7 +195,9 @@ BEGIN
                -- The message can return before the outbox has recorded its redelivery, which then changes nothing.
                cycle = l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer,
                occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1,
-               recovery_status = {{RecoveryStatus.PENDING}}, recovered_at = NULL, next_recovery_at = NULL
+               recovery_status = CASE m.source_reason WHEN 'recovery_logged_error' THEN {{RecoveryStatus.HELD}}
+                                 ELSE {{RecoveryStatus.PENDING}} END,
+               recovered_at = NULL, next_recovery_at = NULL
           FROM messages m
          WHERE l.dead_letter_id = ANY (ARRAY(SELECT dead_letter_id FROM messages WHERE NOT is_new))
            AND l.dead_letter_id = m.dead_letter_id
@@ -176,6 +214,9 @@ BEGIN
                    fingerprint_version
               FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);
+    PERFORM deadletters_accept_logged_errors(array_agg(m.item_id), p_now)
+       FROM jsonb_to_recordset(p_messages) AS m(item_id uuid, source_reason text)
+      WHERE m.source_reason = 'recovery_logged_error' HAVING count(*) > 0;
 END $$;
 
 -- Records the second report of failures that are already stored. See connectors/importing/sightings.py. The status of a letter

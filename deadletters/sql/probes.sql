@@ -63,9 +63,10 @@ $$;
 -- Nor does an operator's run take back a letter that has been triaged since, for example muted.
 --
 -- p_sent_before: leave the items that were sent since this time.
+-- p_expected_warnings: warnings that do not count, besides those that the operator has acknowledged.
 -- Returns the number of items. Locks: letters, skipping locked ones, then items. The caller has locked the run.
-CREATE FUNCTION deadletters_return_failed_items(p_run uuid, p_sent_before timestamptz) RETURNS integer
-LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
+CREATE FUNCTION deadletters_return_failed_items(p_run uuid, p_sent_before timestamptz, p_expected_warnings text[])
+RETURNS integer LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
 DECLARE
     v_run deadletters_recovery_runs := (SELECT r FROM deadletters_recovery_runs r WHERE r.run_id = p_run);
     v_moved uuid[];
@@ -90,7 +91,8 @@ BEGIN
                        SELECT FROM deadletters_operator_actions a
                         WHERE a.dead_letter_id = l.dead_letter_id AND a.action = 'triage'
                           AND a.at > coalesce(i.sent_at, i.ended_at)))
-                  AND deadletters_get_warnings(l.dead_letter_id) <@ v_run.warnings
+                  AND deadletters_get_warnings(l.dead_letter_id) <@ (v_run.warnings || p_expected_warnings)
+                  AND l.source_reason IS DISTINCT FROM 'recovery_logged_error'  -- It may have done its work.
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
          WHERE i.run_id = p_run AND i.state IN ('failed_again', 'failed_differently', 'skipped')
            AND (i.state = 'failed_again' OR i.state = 'failed_differently' AND i.is_probe OR i.reason = 'stream_blocked')

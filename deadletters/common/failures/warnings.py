@@ -1,5 +1,15 @@
-"""The warnings of a task that died with its worker. The dashboard removes each one when it stops being true."""
+"""The warnings of workers that the dashboard recognises by their text."""
 
+# A probe of an operator's run can gain these and still be sent again.
+CAUGHT_WARNING = (
+    "The task handled an error itself, so it may have done some or all of its work. Recovery runs the whole task again."
+)
+WORKFLOW_SENT_WARNING = (
+    "The task returned, so Celery has continued its workflow. Recovery runs the task without the later steps, which do "
+    "not get its new result. A worker with Deadletters 0.1.0 would repeat them."
+)
+
+# The dashboard removes each of these when it stops being true.
 WORKER_DIED_WARNING = "The task's outcome is unknown. It may have done some or all of its work before its worker died."
 BROKER_HAS_TASK_WARNING = (
     "The broker still has this task and will deliver it again. Recovery could then run it twice. If that delivery "

@@ -21,6 +21,7 @@ _PLAN_OPTIONS = (
     "wait_seconds",
     "include_held",
     "skip_warned",
+    "accept_logged_errors",
     "starts_at",
 )
 
@@ -125,6 +126,12 @@ def add_plan_options(parser: ArgumentParser) -> None:
     )
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
+    group.add_argument(
+        "--accept-logged-errors",
+        action="store_true",
+        default=None,
+        help="close a letter as redelivered if its Celery task logs an error and returns",
+    )
     group.add_argument(
         "--starts-at",
         metavar="TIME",

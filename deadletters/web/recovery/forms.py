@@ -7,6 +7,7 @@ from typing import Any
 from django import forms
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import plan, probes
@@ -44,6 +45,14 @@ class StartForm(VersionedActionForm):
     )
     include_held = forms.BooleanField(label=_("Include held letters"), required=False)
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
+    accept_logged_errors = forms.BooleanField(
+        label=_("Accept logged errors"),
+        help_text=_(
+            "A Celery task that logs an error and returns is closed as Redelivered (unconfirmed) instead of held. "
+            "Tasks in fail_on_logged_error still fail."
+        ),
+        required=False,
+    )
     count = forms.IntegerField(widget=forms.HiddenInput, required=False)
     reason = ReasonField()
 
@@ -98,6 +107,8 @@ class StartForm(VersionedActionForm):
 
     def __init__(self, *args: Any, letter_count: int, sources: Sequence[str], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        connectors = load_all_connectors()
+        self.has_workers = any(connectors[name].kind.is_worker for name in sources if name in connectors)
         self.wait_refusal = probes.explain_refusal(sources)
         self.fields["count"].initial = letter_count
         if letter_count > TYPE_COUNT_ABOVE:
@@ -135,7 +146,7 @@ class StartForm(VersionedActionForm):
         if "deadline_minutes" in overrides:
             overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
         preset = (PRESETS | {"wait": Plan.for_waiting()})[self.cleaned_data["preset"] or "standard"]
-        choices = {name: self.cleaned_data[name] for name in ("include_held", "skip_warned")}
+        choices = {name: self.cleaned_data[name] for name in ("include_held", "skip_warned", "accept_logged_errors")}
         return replace(preset, **choices, **overrides)
 
 

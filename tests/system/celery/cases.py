@@ -358,6 +358,31 @@ case(
     needs=(AMQP,),
 )
 
+# Errors that a task catches
+LOGS = fails(reason="error_logged", has_warning=True)
+case("caught_without_option", RUNS_ONCE, lambda s: s("catch"))
+case("caught_and_reported", fails(reason="failure_reported", has_warning=True), lambda s: s("catch", reports=True))
+case(
+    "caught_in_chain",
+    LOGS,
+    lambda s: s("mail.send_late", {1}).set(serializer="pickle", compression="gzip") | s("succeed", label="last"),
+    last=RUNS_ONCE,
+)
+case(
+    "caught_with_protocol_1",
+    LOGS,
+    lambda s: s.send_with_protocol_1(s("mail.send"), link=s("succeed", label="callback")),
+    callback=RUNS_ONCE,
+)
+case(
+    "caught_in_chord",
+    LOGS,
+    lambda s: chord([s("mail.send"), s("succeed", label="sibling")], s("succeed", label="body")),
+    needs=(RESULTS,),
+    sibling=RUNS_ONCE,
+    body=RUNS_ONCE,
+)
+
 # Serializers and protocols
 case(
     "pickle", FAILS, lambda s: s("fail", {1, 2}, b"\xff", day=datetime(2024, 7, 1, tzinfo=UTC)).set(serializer="pickle")

@@ -21,7 +21,6 @@ ANYTHING = object()
 RECOVERY_CHANGES = {
     # The task starts afresh.
     "headers.retries": 0,
-    "headers.eta": None,
     "headers.expires": None,
     "properties.expiration": None,
     "headers.timelimit": None,  # Only if it repeated the task's own limits.
@@ -88,6 +87,8 @@ class History:
             else:
                 ending, was_reported = record, False
 
+        if self.expected.error and self.select(round_number, "caught"):
+            return Outcome("failed", "CardDeclined")
         if ending and ending["event"] == "finished":
             return Outcome("failed after its work", ".") if was_reported else Outcome("succeeded")
         if self.expected.error is None or (ending and ending.get("error") in ("Ignore", "Retry")):
@@ -181,8 +182,8 @@ def check_recovered_message(history: History, round_number: int) -> Iterator[str
     yield from min(comparisons, key=len)
 
     for start in history.select(round_number, "started")[:1]:
-        if start["retries"] or start["eta"] or start["expires"]:
-            yield f"rule 3: it did not start afresh: { {name: start[name] for name in ('retries', 'eta', 'expires')} }"
+        if start["retries"] or start["expires"]:
+            yield f"rule 3: it did not start afresh: { {name: start[name] for name in ('retries', 'expires')} }"
 
 
 def _compare(
@@ -190,6 +191,8 @@ def _compare(
 ) -> Iterator[str]:
     original, recovered = _list_fields(original_message), _list_fields(recovered_message)
     changes = dict(RECOVERY_CHANGES)
+    if not expected.runs[0]:  # Only a task that has started is known to have a valid ETA in the past.
+        changes["headers.eta"] = None
     if not expected.has_own_limits:
         del changes["headers.timelimit"]
     if original.get("properties.user_id") == "guest":

@@ -15,6 +15,8 @@ from deadletters.client import Subject, attributed, report_failure
 from deadletters.client.attempts import CAUGHT_WARNING, RESENT_WARNING, Attempt, ObservedTrace, Outcome, TraceResult
 from deadletters.client.capture import Options
 from deadletters.client.caught import RecordFactory
+from deadletters.client.messages import Recovery, restart_task
+from deadletters.errors.fingerprints import compute_fingerprint
 
 log = logging.Logger("mail")
 log.addHandler(logging.NullHandler())
@@ -31,7 +33,7 @@ def app(monkeypatch):
 
 @pytest.fixture
 def run(app):
-    def run(function, *, is_opted_in=True, recovery=None, request=None, **options):
+    def run(function, *, is_opted_in=True, recovery=None, **options):
         """Return the outcome that the main process receives, which is None for a plain success."""
 
         def body():
@@ -40,7 +42,7 @@ def run(app):
         task = app.tasks[app.task(body, name=str(uuid4()), shared=False, **options).name]
         attempt = Attempt(task.name, "id", recovery, is_opted_in=is_opted_in)
         trace = ObservedTrace(build_tracer(task.name, task, app=app), attempt, "")
-        result = trace("id", [], {}, {"id": "id", "delivery_info": {}, **(request or {})})
+        result = trace("id", [], {}, {"id": "id", "delivery_info": {}})
         return pickle.loads(pickle.dumps(result.outcome)) if isinstance(result, TraceResult) else None
 
     return run
@@ -118,6 +120,19 @@ def test_arguments_are_formatted_only_for_a_letter_and_may_be_unprintable(run):
 
     assert (run(task, is_opted_in=False), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
     assert run(task).failure.message.startswith("LoggedError: Cannot mail %s <unprintable")
+
+
+def test_errors_without_an_exception_are_grouped_by_their_call(run):
+    def task(name):
+        if name:
+            log.error("Cannot mail %s", name)
+        else:
+            log.error("No recipient")
+
+    failures = [run(lambda name=name: task(name)).failure for name in ("ada", "grace hopper", "")]
+    first, second, other = (compute_fingerprint(each.text, cause="imported", reason=5).value for each in failures)
+
+    assert first == second != other
 
 
 def test_the_applications_filters_redact_the_message(run, monkeypatch):
@@ -202,7 +217,28 @@ def ignore():
 
 def test_ignore_does_not_hide_the_error(run):
     assert run(ignore).reason == "error_logged"
+    assert not run(ignore).has_returned  # So its recovery continues the workflow.
     assert run(ignore, is_opted_in=False) == Outcome("IGNORED")
+
+
+def test_a_recovery_that_logs_is_not_a_success_even_without_the_option(run):
+    outcome = run(send, is_opted_in=False, recovery=Recovery("token", "id"))
+
+    assert (outcome.reason, outcome.has_returned) == ("recovery_logged_error", True)
+
+
+@pytest.mark.parametrize(
+    ("eta", "is_kept"),
+    [
+        ("2020-01-01T09:00:00+02:00", True),
+        ("2020-01-01T09:00:00", True),
+        ("2999-01-01", False),
+        ("soon", False),
+        (1, False),
+    ],
+)
+def test_a_recovery_keeps_only_a_past_eta(eta, is_kept):
+    assert restart_task({"eta": eta})["eta"] == (eta if is_kept else None)
 
 
 def test_a_task_that_sends_itself_again_has_a_warning(run):

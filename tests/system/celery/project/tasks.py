@@ -13,8 +13,10 @@ from typing import Any
 
 from celery import Task, signals
 from celery.exceptions import Ignore, Reject, Retry
+from celery.utils.log import get_task_logger
 from celery.worker.request import Request
 
+from deadletters.client import report_failure
 from tests.system.celery.project.app import app
 from tests.system.celery.project.recording import ledger, record, record_body
 from tests.system.celery.project.settings import DIRECTORY, NAME
@@ -111,6 +113,30 @@ task(
     default_retry_delay=0,
     on_retry=break_hook,
 )
+
+
+def catch(self, *args, reports=False):
+    """A test can make it end in other ways, with files."""
+    if (DIRECTORY / "dies").exists():
+        die()
+    if (DIRECTORY / "retries").exists() and not self.request.retries:
+        raise self.retry(countdown=0, headers={})
+    try:
+        fail_until_fixed()
+    except CardDeclined:
+        if (DIRECTORY / "raises").exists():
+            raise
+        record("caught", self.request)
+        if reports:
+            report_failure()
+        else:
+            get_task_logger(__name__).exception("The mail was not sent")
+        time.sleep(0.05)  # Lets a neighbour run.
+
+
+task(catch, bind=True)
+task(catch, bind=True, name="mail.send")
+task(catch, bind=True, name="mail.send_late", acks_late=True)
 
 
 class CustomRequest(Request):

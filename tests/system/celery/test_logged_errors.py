@@ -1,0 +1,46 @@
+"""A task that raises at first, and catches its error in a recovery."""
+
+import pytest
+from celery import signature
+
+from deadletters.letters import services
+from deadletters.models import DeadLetter, RecoveryStatus
+from tests.support.factories import create_user
+from tests.support.workers import eventually
+from tests.system.celery.setups import Setup
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "setup",
+    [Setup("prefork", version="oldest", backend="redis"), Setup("prefork", backend="redis", reporting="http")],
+    ids=str,
+)
+def test_a_workflow_continues_once_however_later_recoveries_end(deploy, setup):
+    deployment, user = deploy(setup, CELERY_WORKER_LOST_WAIT=0.1), create_user("lea", "Leads")
+    deployment.wait_until_ready()
+    behaviour = deployment.directory / "raises"
+    behaviour.touch()
+    links = {name: signature("errback", task_id=name) for name in ("link", "link_error")}
+    deployment.call("send_task", "catch", "mail", {**links, "eta": "2020-01-01T09:00:00+00:00"})
+    eventually(DeadLetter.objects.exists, "the failure is imported")
+
+    def recover(name):
+        nonlocal behaviour
+        behaviour = behaviour.rename(behaviour.with_name(name))
+        services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=user, acknowledge_warnings=True)
+        deployment.call("publish_recoveries")
+        eventually(DeadLetter.objects.exclude(recovery_status=RecoveryStatus.RECOVERING).exists, "the recovery ends")
+        return DeadLetter.objects.values_list("recovery_status", "source_reason").get()
+
+    assert recover("logs") == (RecoveryStatus.HELD, "recovery_logged_error")
+    assert recover("dies") == (RecoveryStatus.PENDING, "worker_lost")
+    deployment.fix()
+    assert recover("retries")[0] == RecoveryStatus.RECOVERED
+
+    deployment.call("send_marker", "marker")
+    eventually(lambda: DeadLetter.objects.count() == 2, "the worker has taken all earlier tasks")
+    deployment.stop_worker()
+    starts = [record for record in deployment.ledger.read() if record["event"] == "started"]
+    assert sorted(start["id"] for start in starts if start["id"] in links) == ["link", "link_error"]
+    assert {start["eta"][:4] for start in starts if start["id"] == "mail" and not start["retries"]} == {"2020"}

@@ -1,0 +1,132 @@
+"""Runs whose tasks log an error and return."""
+
+import pytest
+from django.db.models.functions import Now
+
+from deadletters.client.attempts import RECOVERY_LOGGED_WARNING, RESENT_WARNING
+from deadletters.client.messages import WORKFLOW_SENT_HEADER
+from deadletters.common import typed_json
+from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Matching
+from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus, RunState
+from deadletters.recovery import services
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.plan import Plan
+from tests.support import shell
+from tests.support.api import APIClient
+from tests.support.html import get_form_data, select
+from tests.support.protocol import RemoteWorker, acknowledgement, failure
+from tests.support.runs import item_counts, start_run
+from tests.support.urls import get_url
+
+LETTERS = Matching(filters=LetterFilter(type="billing.charge"))
+NOT_OPTED_IN = {"source_reason": "recovery_logged_error", "warnings": [RECOVERY_LOGGED_WARNING], "error": "OSError"}
+OPTED_IN = {"source_reason": "error_logged", "warnings": [CAUGHT_WARNING, WORKFLOW_SENT_WARNING]}
+
+
+@pytest.fixture
+def worker(db):
+    return RemoteWorker()
+
+
+def fail_recoveries(worker, **fields):
+    """Let the run take its next step, fail the recoveries that it sends, and return them."""
+    RecoveryRun.objects.exclude(next_probe_at=None).update(next_probe_at=Now())
+    dispatch_runs(5)
+    recoveries = worker.claim()
+    for recovery in recoveries:
+        worker.send(acknowledgement(recovery), failure(id=recovery["id"], token=recovery["token"], **fields))
+    return recoveries
+
+
+@pytest.mark.parametrize(
+    ("fields", "accepts", "status"),
+    [(NOT_OPTED_IN, False, RecoveryStatus.HELD), (OPTED_IN, True, RecoveryStatus.PENDING)],
+)
+def test_a_logged_error_fails_the_canary(worker, operator, fields, accepts, status):
+    worker.fail(id="a"), worker.fail(id="b")
+    start_run(operator, LETTERS, Plan(canary=1, accept_logged_errors=accepts))
+
+    assert [len(fail_recoveries(worker, **fields)) for _ in range(2)] == [1, 0]
+    assert RecoveryRun.objects.get().stop_reason == "canary_failed"
+    assert DeadLetter.objects.get(occurrence_count=2).recovery_status == status
+
+
+@pytest.mark.parametrize(
+    ("first", "later", "skip_warned", "probes"),
+    [
+        (OPTED_IN, OPTED_IN, False, 3),
+        ({}, OPTED_IN, False, 3),
+        ({}, OPTED_IN, True, 1),
+        (OPTED_IN, {**OPTED_IN, "warnings": [RESENT_WARNING]}, False, 1),
+        ({}, NOT_OPTED_IN, False, 1),
+        (NOT_OPTED_IN, NOT_OPTED_IN, False, 1),
+    ],
+)
+def test_only_a_task_that_is_opted_in_is_probed_again(worker, operator, first, later, skip_warned, probes):
+    worker.fail(**first)
+    start_run(operator, LETTERS, Plan(wait_seconds=3600, include_held=True, skip_warned=skip_warned))
+
+    assert sum(len(fail_recoveries(worker, **later)) for _ in range(3)) == probes
+
+
+@pytest.mark.parametrize("wait_seconds", [0, 3600])
+def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operator, wait_seconds):
+    worker.send(*(failure(id=name) for name in "abc"))
+    run_id = start_run(operator, LETTERS, Plan(canary=1, wait_seconds=wait_seconds, accept_logged_errors=True))
+
+    assert sum(len(fail_recoveries(worker, **NOT_OPTED_IN)) for _ in range(4)) == 3
+
+    run = RecoveryRun.objects.get()
+    assert (run.state, run.probe_count, item_counts(run_id)) == (
+        RunState.FINISHED,
+        bool(wait_seconds),
+        {"redelivered": 3},
+    )
+    for letter in DeadLetter.objects.all():
+        assert (letter.recovery_status, letter.error_text) == (RecoveryStatus.REDELIVERED, "OSError")
+        assert letter.get_warnings() == [RECOVERY_LOGGED_WARNING]
+        assert letter.occurrences.get(number=1).outcome == "redelivered"
+
+
+@pytest.mark.parametrize("interface", ["page", "api", "command"])
+def test_accepting_logged_errors_is_audited(client, worker, operator, interface):
+    worker.fail()
+    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=LETTERS))
+
+    if interface == "page":
+        client.force_login(operator)
+        response = client.get(run.get_absolute_url())
+        assert select(response, "#start input[name=accept_logged_errors]")
+        data = get_form_data(response, "#start form.action-form")
+        client.post(get_url("run_start", run), data | {"accept_logged_errors": "on"})
+    elif interface == "api":
+        APIClient("Operators").post(f"runs/{run.pk}/start/", {"plan": {"accept_logged_errors": True}})
+    else:
+        shell.run("recover", "--everything", "--yes", "--accept-logged-errors")
+
+    assert OperatorAction.objects.get(action="run_start").after["plan"]["accept_logged_errors"]
+
+
+@pytest.mark.parametrize("unusual", [{}, {"$tenant": "a", "\0": 1}])
+def test_a_letter_remembers_that_its_workflow_has_continued(worker, operator, unusual):
+    headers = {"task": "billing.charge", "id": "task-1", **unusual}
+    marked = {**headers, WORKFLOW_SENT_HEADER: "task-1"}
+    worker.fail(headers=typed_json.encode(headers))
+    start_run(operator, LETTERS)
+    fail_recoveries(worker, headers=typed_json.encode(marked), **OPTED_IN)
+    worker.fail(headers=typed_json.encode(headers))  # Another delivery of the original.
+
+    start_run(operator, LETTERS)
+    (recovery,) = fail_recoveries(worker)
+
+    assert typed_json.decode(recovery["headers"]) == marked
+
+
+@pytest.mark.parametrize(("task_id", "is_shown"), [("task-1", True), ("copied-from-its-parent", False)])
+def test_the_page_says_that_the_workflow_has_continued(client, worker, operator, task_id, is_shown):
+    letter = worker.fail(headers={"task": "billing.charge", "id": "task-1", WORKFLOW_SENT_HEADER: task_id})
+    client.force_login(operator)
+
+    assert bool(select(client.get(letter.get_absolute_url()), "[data-workflow-sent]")) == is_shown
