@@ -29,10 +29,11 @@ from celery.exceptions import (
 )
 from kombu.exceptions import EncodeError, OperationalError
 
+from deadletters.client import journal
 from deadletters.client.caught import CaughtErrors, RecordFactory, current_errors
 from deadletters.client.chords import avoid_second_count
 from deadletters.client.error_classes import list_error_classes
-from deadletters.client.messages import RECOVERED_TASK_HEADER, REPLACEMENT_HEADER, Recovery
+from deadletters.client.messages import RECOVERED_TASK_HEADER, REDELIVERED_HEADER, REPLACEMENT_HEADER, Recovery
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
@@ -108,6 +109,8 @@ class Attempt:
         retries: The number of earlier attempts.
         is_opted_in: The task matches the option `fail_on_logged_error`.
         excluded_errors: The names of the exception classes that make no letter.
+        slot: The task's entry in the journal.
+        follows_delivery: An earlier delivery of the task may have died.
         published: The `retries` header of each message that was published with the task's name, by its ID.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
             while it handles a lost connection has one for all its life.
@@ -119,6 +122,8 @@ class Attempt:
     retries: int = 0
     is_opted_in: bool = False
     excluded_errors: frozenset[str] = frozenset()
+    slot: journal.Slot | None = None
+    follows_delivery: bool = False
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
@@ -167,6 +172,7 @@ class ObservedTrace:
         return type(self), (self.trace, self.attempt, self.directory)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        journal.mark(self.attempt.slot, journal.STARTED)  # The main process may not live to hear of it.
         try:
             with self.attempt.observe():
                 result = self.trace(*args, **kwargs)
@@ -185,6 +191,8 @@ class ObservedTrace:
         outcome = self.attempt.outcome
         if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
             return result if result[0] else TraceResult(result, Outcome(states.RETRY))
+        if outcome.state in (states.SUCCESS, states.RETRY):
+            journal.mark(self.attempt.slot, journal.SUCCEEDED if outcome.state == states.SUCCESS else journal.RETRIED)
         return (
             result if outcome.state == states.SUCCESS and not outcome.has_logged_error else TraceResult(result, outcome)
         )
@@ -246,6 +254,8 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
     Celery copies `request.headers` to a retry, but instrumentation and the task itself can overwrite them.
     """
     attempt = _current.get()
+    if attempt and attempt.follows_delivery and _get_fields(headers, body).get("id") == attempt.task_id:
+        headers[REDELIVERED_HEADER] = attempt.task_id
     if attempt is None or (recovery := attempt.recovery) is None:
         return
     task_id = str(_get_fields(headers, body).get("id"))
@@ -260,6 +270,8 @@ def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -
     if attempt and sender == attempt.task_name:
         fields = _get_fields(headers, body)
         attempt.published[str(fields.get("id"))] = fields.get("retries")
+        if attempt.is_retried:
+            journal.mark(attempt.slot, journal.RETRIED)
 
 
 def _get_fields(headers: dict[str, Any], body: Any) -> dict[str, Any]:

@@ -24,6 +24,7 @@ from kombu.message import Message
 
 from deadletters.client.brokers import describe_broker
 from deadletters.client.counts import TaskCounter
+from deadletters.client.deaths import MAX_DEATHS
 from deadletters.client.error_classes import is_error_class, name_classes
 from deadletters.client.messages import (
     ARGUMENT_HEADERS,
@@ -83,6 +84,8 @@ class Options:
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
         max_spool_bytes: The size of the spool above which new failures are lost.
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
+        report_running: Whether the dashboard gets a copy of long-running tasks, in case the journal is lost.
+        max_worker_deaths: After this many deaths, a task is removed from the broker instead of being run again.
     """
 
     exclude: Sequence[str | type[BaseException]] = ()
@@ -91,6 +94,8 @@ class Options:
     broker_aliases: Sequence[str] = ()
     max_spool_bytes: int = 2**30
     report_arguments: bool = True
+    report_running: bool = True
+    max_worker_deaths: int | None = None
 
     def __post_init__(self) -> None:
         if not isinstance(self.exclude, list | tuple):
@@ -106,8 +111,11 @@ class Options:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
             raise ValueError("max_spool_bytes must be a positive whole number.")
-        if type(self.report_arguments) is not bool:
-            raise ValueError("report_arguments must be true or false.")
+        for name in ("report_arguments", "report_running"):
+            if type(getattr(self, name)) is not bool:
+                raise ValueError(f"{name} must be true or false.")
+        if (cap := self.max_worker_deaths) is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
+            raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_DEATHS}.")
 
 
 class Capture:
@@ -152,7 +160,17 @@ class Capture:
     def fails_on_logged_error(self, task_name: str) -> bool:
         return any(fnmatchcase(task_name, pattern) for pattern in self.options.fail_on_logged_error)
 
-    def add_failure(
+    def add_failure(self, message: Message, failure: Failure, *, is_acknowledged: bool = False, **details: Any) -> None:
+        """Write a failure to the spool. `details` are the arguments of `describe_failure`.
+
+        Unless the message `is_acknowledged` already, the record reaches the disk before the broker can forget it.
+        """
+        record = self.describe_failure(message, failure, **details)
+        self.spool.add(record, sync=not is_acknowledged)
+        if record["token"]:
+            self.wakeup.set()
+
+    def describe_failure(
         self,
         message: Message,
         failure: Failure,
@@ -167,15 +185,13 @@ class Capture:
         worker: str = "",
         attempts: int = 0,
         warnings: Sequence[str] = (),
-        is_acknowledged: bool = False,
         is_rejected: bool = False,
         is_workflow_sent: bool = False,
-    ) -> None:
-        """Write a message that a worker received to the spool, without decoding it.
+    ) -> Record:
+        """Return the record of a message that a worker received, without decoding it.
 
         `app` and `queues` are those of the worker. `time_limits` are the hard and soft limit for a recovery.
         `payload` is the decoded body, if Celery has decoded it.
-        Unless the message `is_acknowledged` already, the record reaches the disk before the broker can forget it.
         """
         body = message.body or b""
         if isinstance(body, str):  # The AMQP client decodes text.
@@ -207,7 +223,7 @@ class Capture:
             headers[WORKFLOW_SENT_HEADER], warnings = task_id, [*warnings, WORKFLOW_SENT_WARNING]
         if reason is SourceReason.TASK_RAISED and attempts > 1:
             reason = SourceReason.FAILED_AFTER_RETRIES
-        record = {
+        return {
             "kind": "failure",
             "message_format": CELERY_FORMAT,
             "type": task_name,
@@ -230,9 +246,6 @@ class Capture:
             "worker": worker,
             "warnings": list(warnings),
         }
-        self.spool.add(record, sync=not is_acknowledged)
-        if recovery:
-            self.wakeup.set()
 
     def _describe_payload(self, payload: Any, content_type: str | None) -> Record:
         """Return the field of a record that shows a body which only the worker can decode, such as a pickle."""
@@ -255,7 +268,7 @@ class Capture:
 
     def add_success(self, task_id: str) -> None:
         """Record that a task has succeeded after a redelivery. Another delivery may have a letter."""
-        self.spool.add({"kind": "success", "id": task_id})
+        self.spool.add({"kind": "success", "id": task_id, "succeeded_at": datetime.now(UTC).isoformat()})
 
     def adopt_records(self) -> None:
         """Take over the records that this service has left in other spools, and log those that may be another's."""

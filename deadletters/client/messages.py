@@ -19,6 +19,8 @@ RECOVERED_TASK_HEADER = "deadletters-task-id"
 """The ID of the task that a token belongs to. A task can copy its headers, including the token, to other tasks."""
 REPLACEMENT_HEADER = "deadletters-replacement-id"
 """The ID of a task that carries the token because a recovered task has replaced itself, with it or its workflow."""
+REDELIVERED_HEADER = "deadletters-redelivered-id"
+"""The ID of a task that was redelivered before this retry. Its success may have a letter to close."""
 ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
 WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
@@ -87,6 +89,14 @@ def is_redelivered(message: Message) -> bool:
     """Return True if the broker says that it has delivered this message before."""
     attributes = message.delivery_info.get("sqs_message", {}).get("Attributes", {})
     return bool(message.delivery_info.get("redelivered")) or attributes.get("ApproximateReceiveCount", "1") != "1"
+
+
+def may_be_redelivered(message: Message) -> bool:
+    """Also return True if that is unknown. Older versions of kombu do not always ask SQS for the count."""
+    sqs_message = message.delivery_info.get("sqs_message")
+    if sqs_message:
+        return bool(sqs_message.get("Attributes", {}).get("ApproximateReceiveCount") != "1")
+    return is_redelivered(message)
 
 
 def get_routing(message: Message) -> dict[str, str]:

@@ -78,6 +78,13 @@ class RemoteDashboard:
                 raise DashboardError(f"The spool cannot be used ({error}). Check the option spool_dir.") from error
         return True
 
+    def send_running(self, _status: Status, records: list[Record]) -> None:
+        try:
+            self.api.post("records", {"records": list(map(self._correct_time, records))}, "results")
+        except RequestFailed as error:
+            if error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:  # Such a task is only in the journal.
+                raise
+
     def _correct_time(self, record: Record) -> Record:
         """Use the dashboard's clock, because it compares the times of failures and successes on different hosts."""
         for name in record.keys() & {"failed_at", "succeeded_at"} if self.clock_offset else ():
@@ -120,7 +127,8 @@ class RemoteDashboard:
         by_id = {result.get("record_id"): result for result in results}
         for record in batch:
             result = by_id.get(record["record_id"], {})
-            if result.get("outcome") == "stored":
+            # A dashboard that refuses the end of a running task is too old to have kept that task.
+            if result.get("outcome") == "stored" or (result and record.get("kind") == "ended"):
                 self.spool.remove([record])
             else:
                 self._set_aside(record, str(result.get("detail") or "It gave no reason."))

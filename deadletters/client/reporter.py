@@ -1,11 +1,12 @@
 """The thread that talks to the dashboard, so that tasks never wait for it."""
 
+import json
 import logging
 import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 from uuid import uuid4
 
 from celery import Celery
@@ -14,12 +15,18 @@ from kombu.entity import Queue
 from deadletters.client.brokers import describe_broker, get_broker_addresses
 from deadletters.client.capture import Capture
 from deadletters.client.recoveries import list_own_destinations
+from deadletters.client.spool import Record, group_records
+
+if TYPE_CHECKING:
+    from deadletters.client.deliveries import Deliveries
 
 log = logging.getLogger(__package__)
 
 POLL_SECONDS = 0.5
 HEARTBEAT_SECONDS = 20
 RETRY_SECONDS = 5
+JOURNAL_SECONDS = 2
+LOSS_WAIT_SECONDS = 5
 MAX_BUSY_SECONDS = 60
 """Being asked to slow down is a problem only if it lasts this long."""
 
@@ -55,6 +62,9 @@ class Dashboard(Protocol):
     def send_records(self, status: Status, seconds: float) -> bool:
         """Send the waiting records, stopping after the batch in which `seconds` pass. Return True if it sent all."""
 
+    def send_running(self, status: Status, records: list[Record]) -> None:
+        """Send copies of running tasks. They are not in the spool, and a refused one is dropped."""
+
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
         """Publish the recoveries that are waiting for a worker. Return the seconds until there may be more."""
 
@@ -64,6 +74,7 @@ class Worker(Protocol):
 
     app: Celery
     hostname: str
+    deliveries: "Deliveries"
 
     def get_queues(self) -> Sequence[Queue]: ...
 
@@ -84,7 +95,7 @@ class Reporter(threading.Thread):
         self.last_success = time.monotonic()
         self.status: Status = {}
         self.was_broker_lost = False
-        self.next_heartbeat = self.next_recovery = 0.0
+        self.next_heartbeat = self.next_recovery = self.next_collection = 0.0
         self.are_all_refused_due = True
         """Whether all refused records are due, as they are when the worker starts and when it stops."""
 
@@ -103,6 +114,12 @@ class Reporter(threading.Thread):
         if count := spool.waiting_count + spool.refused_count:
             message = "Records that were not sent: %d in %s for the next worker, and %d lost with this worker's memory."
             log.error(message, count - spool.count_unwritten(), spool.directory, spool.count_unwritten())
+
+    def wait_for_losses(self) -> None:
+        """Wait briefly while newly found lost tasks are sent. In a crash loop, the next task kills this worker too."""
+        deadline = self.worker.deliveries.last_loss + LOSS_WAIT_SECONDS
+        while time.monotonic() < deadline and not self.problems and self.spool.has_records():
+            time.sleep(0.05)
 
     def run(self) -> None:
         for warning in self.capture.find_warnings():  # The Sources page may be unreachable.
@@ -136,14 +153,20 @@ class Reporter(threading.Thread):
         self.capture.wakeup.clear()
         if self.worker.has_lost_broker() != self.was_broker_lost:
             self.was_broker_lost, self.next_heartbeat = not self.was_broker_lost, 0
+        if now >= self.next_collection:
+            self.next_collection = now + JOURNAL_SECONDS
+            self.worker.deliveries.open_journal()
+            self.worker.deliveries.collect(self.spool)
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
         if self.spool.has_records():
             if not self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2):
+                self.send_running()
                 # The acknowledgements of new recoveries would have to wait behind the rest.
                 self.capture.wakeup.set()
                 return False
             self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
+        self.send_running()
         self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
         if self.are_all_refused_due:
             self.are_all_refused_due = False
@@ -160,9 +183,24 @@ class Reporter(threading.Thread):
             self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
         return is_last_pass
 
+    def send_running(self) -> None:
+        """Send the running tasks that are due, without delaying the next heartbeat for long."""
+        deliveries, deadline = self.worker.deliveries, time.monotonic() + HEARTBEAT_SECONDS / 2
+        records = (record | {"worker_id": self.worker_id} for record in deliveries.describe_running())
+        for batch in group_records((record["record_id"], json.dumps(record).encode()) for record in records):
+            try:
+                self.dashboard.send_running(self.status, batch)
+            except DashboardError as error:
+                if not isinstance(error, DashboardBusy):
+                    deliveries.count_report(batch, is_sent=False)
+                raise
+            deliveries.count_report(batch, is_sent=True)
+            if time.monotonic() > deadline:
+                break
+
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         self.spool.measure(force=is_stopped)
-        errors = [self.spool.write_error, *list(self.problems)[-1:]]
+        errors = [self.spool.write_error, *self.worker.deliveries.list_warnings(), *list(self.problems)[-1:]]
         if self.was_broker_lost:
             errors.append("The worker has lost its connection to the broker, so it can run no tasks.")
         is_amqp = describe_broker(self.worker.app).startswith("amqp")
@@ -185,6 +223,8 @@ class Reporter(threading.Thread):
         self.spool.mark_dropped_as_reported()
         uncertain_spools = self.capture.uncertain_spools
         if not is_stopped:
+            self.worker.deliveries.deaths.prune()
+            self.worker.deliveries.collect_others()
             self.capture.adopt_records()  # Only now, because a worker with a wrong URL or token must take nothing.
         have_warnings_changed = self.capture.uncertain_spools != uncertain_spools
         self.next_heartbeat = time.monotonic() + (0 if have_warnings_changed else HEARTBEAT_SECONDS)

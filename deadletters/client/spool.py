@@ -1,5 +1,6 @@
 """A local directory that holds a worker's records until the dashboard has stored them."""
 
+import errno
 import heapq
 import json
 import logging
@@ -37,7 +38,8 @@ ABANDONED_SECONDS = 600
 """A temporary file of this age belongs to a process that was killed before it could rename the file."""
 
 _WAITING, _REFUSED, _INCOMPLETE = ".json", ".refused", ".tmp"
-_FILENAME = re.compile(r"(?P<name>\d{19}-[0-9a-f]{32})(?P<suffix>\.json|\.refused|\.tmp)")
+RECORD_ID = r"\d{19}-[0-9a-f]{32}"
+_FILENAME = re.compile(rf"(?P<name>{RECORD_ID})(?P<suffix>\.json|\.refused|\.tmp)")
 """The directory may also hold other files, which must be neither sent nor deleted."""
 _ID = "spool-id"
 _DROPPED = "dropped-records"
@@ -76,7 +78,7 @@ class Spool:
         The record outlives the process. With `sync`, it also outlives a power cut. Otherwise it is about to be sent,
         and waiting for the disk would hold up the whole worker.
         """
-        name, content = f"{time.time_ns()}-{uuid4().hex}", json.dumps(record).encode()
+        name, content = create_record_id(), json.dumps(record).encode()
         limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
         if self._size + len(content) > limit and self.waiting_count + self.refused_count <= BATCH_SIZE:
             self.measure()  # Another worker may have made room. A large spool is left to the reporter's thread.
@@ -85,21 +87,9 @@ class Spool:
         if self._size + len(content) > limit:
             self._drop(record, f"the spool has reached max_spool_bytes ({self.max_bytes:,})")
             return
-        temporary = self.directory / (name + _INCOMPLETE)
         try:
-            self.prepare_directory()
-            with open(temporary, "xb", opener=_open_own) as file:
-                file.write(content)
-                if sync:
-                    file.flush()
-                    os.fsync(file.fileno())
-            temporary.rename(temporary.with_suffix(_WAITING))  # If a power cut undoes this, the file is sent later.
-            if not sync:
-                self._unsynced.add(name)
-            self.write_error = ""
+            self._write(name, content, sync=sync, temporary_name=name)
         except OSError as error:
-            with suppress(OSError):
-                temporary.unlink()
             if sum(map(len, self._unwritten.copy().values())) >= MAX_UNWRITTEN_BYTES:
                 self._drop(record, f"the spool cannot be written ({error})")
                 return
@@ -107,6 +97,34 @@ class Spool:
             self._note_write_error(error)
         self._size += len(content)
         self.waiting_count += 1
+
+    def store(self, record: Record) -> None:
+        """Force a record to the disk, under its `record_id` if it has one, or else raise OSError and keep nothing."""
+        content = json.dumps(record).encode()
+        if self._size + len(content) > self.max_bytes:
+            raise OSError(errno.ENOSPC, "the spool has reached max_spool_bytes")
+        name = create_record_id()  # A temporary file with an old ID would count as abandoned.
+        self._write(record.get("record_id", name), content, sync=True, temporary_name=name)
+        self._size += len(content)
+        self.waiting_count += 1
+
+    def _write(self, name: str, content: bytes, *, sync: bool, temporary_name: str) -> None:
+        temporary = self.directory / (temporary_name + _INCOMPLETE)
+        try:
+            self.prepare_directory()
+            with open(temporary, "xb", opener=open_own) as file:
+                file.write(content)
+                if sync:
+                    file.flush()
+                    os.fsync(file.fileno())
+            temporary.rename(self.directory / (name + _WAITING))  # If a power cut undoes this, the file is sent later.
+        except OSError:
+            with suppress(OSError):
+                temporary.unlink()
+            raise
+        if not sync:
+            self._unsynced.add(name)
+        self.write_error = ""
 
     def check_directory(self) -> None:
         """Create the directory, and set `write_error` if it cannot be written."""
@@ -129,7 +147,7 @@ class Spool:
         log.error("A record (%s) is lost, because %s.", describe(record), reason)
         try:
             self.prepare_directory()
-            with open(self.directory / _DROPPED, "ab", opener=_open_own) as file:
+            with open(self.directory / _DROPPED, "ab", opener=open_own) as file:
                 file.write(b".")
         except OSError:
             self._dropped_count += 1
@@ -138,7 +156,7 @@ class Spool:
         """Return a random ID that lasts as long as the directory, or "" if the directory is unusable."""
         with suppress(OSError):
             self.prepare_directory()
-            with open(self.directory / _ID, "a+", errors="replace", opener=_open_own) as file:
+            with open(self.directory / _ID, "a+", errors="replace", opener=open_own) as file:
                 if not file.tell():
                     file.write(str(uuid4()))
                 file.seek(0)
@@ -204,9 +222,9 @@ class Spool:
     def read_batches(self) -> Iterator[list[Record]]:
         """Yield the waiting records, oldest first. Raises OSError if the directory is unusable."""
         unwritten = self._unwritten.copy().items()
-        yield from _group((name, content) for name, content in unwritten if name not in self._unwritten_refused)
+        yield from group_records((name, content) for name, content in unwritten if name not in self._unwritten_refused)
         self.prepare_directory()
-        yield from _group(self._read_files())
+        yield from group_records(self._read_files())
 
     def _read_files(self) -> Iterator[tuple[str, bytes]]:
         for name, suffix in self._list_in_order():
@@ -257,7 +275,7 @@ class Spool:
         for suffix in () if name in self._unwritten else (_WAITING, _INCOMPLETE):
             with suppress(OSError):
                 path = (self.directory / (name + suffix)).rename(self.directory / (name + _REFUSED))
-                with open(path, "rb", opener=_open_own) as file:
+                with open(path, "rb", opener=open_own) as file:
                     os.fsync(file.fileno())
         return not previous
 
@@ -311,6 +329,10 @@ class Spool:
         self._is_path_checked = True
 
 
+def create_record_id() -> str:
+    return f"{time.time_ns()}-{uuid4().hex}"
+
+
 def _is_private(directory: Path) -> bool:
     with suppress(FileNotFoundError):
         status = directory.lstat()
@@ -328,7 +350,7 @@ def _check_path_owners(directory: Path) -> None:
                 raise PermissionError(f"{path} belongs to another user")
 
 
-def _open_own(path: str, flags: int) -> int:
+def open_own(path: str, flags: int) -> int:
     """Open a file unless it is a link or another user's, because the directory may not always have been private."""
     descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
     if os.fstat(descriptor).st_uid not in (os.geteuid(), 0):
@@ -339,7 +361,7 @@ def _open_own(path: str, flags: int) -> int:
 
 def read_own_file(path: Path) -> bytes:
     """Return the content of a record's file. Raises OSError, also if another user has written it."""
-    with open(path, "rb", opener=_open_own) as file:
+    with open(path, "rb", opener=open_own) as file:
         return file.read()
 
 
@@ -378,7 +400,7 @@ def wrap_damaged(name: str, content: bytes) -> Record:
     }
 
 
-def _group(contents: Iterable[tuple[str, bytes]]) -> Iterator[list[Record]]:
+def group_records(contents: Iterable[tuple[str, bytes]]) -> Iterator[list[Record]]:
     """Parse records and divide them into batches. The name of each is its ID, which makes it safe to send twice."""
     batch: list[Record] = []
     size = 0

@@ -6,9 +6,10 @@ It therefore writes every record. `attempts` tells it how each task ended.
 
 import logging
 import os
+import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 from dataclasses import replace
 from functools import cache, partial
@@ -18,17 +19,29 @@ from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
 from celery import Celery, Task, bootsteps, states
 from celery.concurrency import get_implementation, thread
 from celery.concurrency.base import BasePool
-from celery.exceptions import NotRegistered, Reject, Terminated, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import NotRegistered, Reject, TaskError, Terminated, TimeLimitExceeded, WorkerLostError
 from celery.utils.imports import symbol_by_name
 from celery.worker import WorkController, state
 from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.message import Message
 
+from deadletters.client import journal
 from deadletters.client.attempts import WORK_DONE_WARNING, Attempt, ObservedTrace, Outcome, TraceResult, take_outcome
+from deadletters.client.brokers import describe_broker
 from deadletters.client.capture import Capture, describe_decode_error
+from deadletters.client.deaths import TaskKey
+from deadletters.client.deliveries import CRASH_LOOP, Deliveries, Delivery
 from deadletters.client.error_classes import name_classes
-from deadletters.client.messages import EXPECTED_KEY, ROUTING_HEADER, Recovery, is_redelivered
+from deadletters.client.messages import (
+    EXPECTED_KEY,
+    REDELIVERED_HEADER,
+    ROUTING_HEADER,
+    Recovery,
+    find_queues,
+    is_redelivered,
+    may_be_redelivered,
+)
 from deadletters.client.reporter import Dashboard, Reporter
 from deadletters.client.workflows import decode_without_workflow, get_workflow, has_later_steps, skips_workflow
 from deadletters.common.calls import remove_quoted_arguments
@@ -48,6 +61,7 @@ STILL_QUEUED_WARNING = (
 )
 UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
 _CAUGHT_FAILURES = (SourceReason.ERROR_LOGGED, SourceReason.FAILURE_REPORTED)
+_MAX_CACHED_ROUTES = 1_000
 _TIME_LIMITS = {
     "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
     "soft_time_limit": SourceReason.SOFT_TIME_LIMIT_EXCEEDED,
@@ -85,6 +99,10 @@ class ObservingPool(BasePool):  # type: ignore[misc]
     def apply_async(self, target: Callable[..., Any], args: Any = None, kwargs: Any = None, **options: Any) -> Any:
         request = getattr(options.get("callback"), "__self__", None)
         if isinstance(request, CapturingRequest):
+            try:
+                request.add_to_journal()
+            except Exception:  # `_log_errors` would slow down every task.
+                log.exception("A task could not be written to the journal.")
             on_escape = partial(request.on_escape, options.get("timeout") or self.options.get("timeout"))
             target = ObservedTrace(target, request.create_attempt(), request.get_spool_directory(), on_escape)
             options["callback"] = request.on_result
@@ -106,6 +124,11 @@ class CapturingRequest(Request):  # type: ignore[misc]
     """Ends the task if its process or greenlet dies after Celery has terminated or cancelled it."""
     is_interrupted = False
     is_recorded = False
+    delivery: Delivery | None = None
+    follows_delivery = False
+    """Whether the broker has delivered this task before, so that it may have a letter."""
+    has_lost_process = False
+    is_requeued = False
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
         if skips_workflow(message):  # Here, because this process tells the workflow about a time limit or a crash.
@@ -113,6 +136,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         super().__init__(message, *args, **kwargs)
         self.consumer = self.consumers[self.app]
         self.recovery = Recovery.from_headers(message.headers, self.id)
+        self.key: TaskKey = self.type, str(self.id), self.recovery.token if self.recovery else None
+        self.follows_delivery = is_redelivered(message) or message.headers.get(REDELIVERED_HEADER) == self.id
         for name, value in message.headers.items():
             # A task in this process could change the original.
             if value and isinstance(value, dict | list) and self.request_dict.get(name) is value:
@@ -120,12 +145,73 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
             self.delivery_info.update(routing)
 
-    def create_attempt(self) -> Attempt:
+    def get_retries(self) -> int:
         retries = self.request_dict.get("retries")
+        return retries if isinstance(retries, int) else 0
+
+    def create_attempt(self) -> Attempt:
+        slot = self.delivery.slot if self.delivery else None
         is_opted_in = self.type in self.consumer.opted_in_tasks
-        retries = retries if isinstance(retries, int) else 0
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
-        return Attempt(self.type, str(self.id), self.recovery, retries, is_opted_in, excluded_errors)
+        return Attempt(
+            self.type,
+            str(self.id),
+            self.recovery,
+            self.get_retries(),
+            is_opted_in,
+            excluded_errors,
+            slot=slot,
+            follows_delivery=self.follows_delivery,
+        )
+
+    def describe(self) -> dict[str, Any]:
+        """Return what a letter needs if the task never reports an outcome."""
+        message = self.message
+        return {
+            "task": self.key,
+            "message": (
+                message.body,
+                message.content_type,
+                message.content_encoding,
+                message.headers,
+                message.properties,
+                message.delivery_info,
+            ),
+            "queues": self.consumer.find_queue_names(message),
+            "retries": self.get_retries(),
+            "time_limits": self.find_sender_limits(SourceReason.WORKER_DIED),
+            "warnings": list(self.find_workflow_warnings()),
+            "needs_receipt": bool(self.recovery and self.recovery.task_id == self.id),
+            "follows_delivery": self.follows_delivery,
+        }
+
+    def add_to_journal(self) -> None:
+        self.delivery = self.message.deadletters_delivery = self.consumer.deliveries.add(self, self.describe())
+
+    def revoked(self) -> bool:
+        """Also keep a task out of the pool if it has reached `max_worker_deaths`."""
+        return bool(super().revoked()) or (may_be_redelivered(self.message) and self.check_deaths())
+
+    def check_deaths(self) -> bool:
+        """Look for deliveries of this task that died. Return True if it has therefore been stored and removed."""
+        deliveries, cap = self.consumer.deliveries, self.consumer.capture.options.max_worker_deaths
+        with _log_errors():
+            self.consumer.collect_losses()  # RabbitMQ redelivers as soon as another worker of this host dies.
+            deaths = deliveries.deaths.read(self.key)
+            self.follows_delivery |= bool(deaths)
+            if (
+                cap
+                and len(deaths) >= cap
+                and deliveries.store_crash_loop(self.describe(), deaths, self.message.payload)
+            ):
+                self.is_recorded = True
+                self.count(Outcome(states.FAILURE))
+                self.acknowledge()
+                try:
+                    raise TaskError(CRASH_LOOP.message)
+                except TaskError:
+                    super().on_failure(ExceptionInfo())  # Callers, chords and error callbacks would wait forever.
+        return self.is_recorded
 
     def get_spool_directory(self) -> str:
         spool = self.consumer.capture.spool
@@ -172,6 +258,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         outcome = take_outcome(error, self.get_spool_directory(), str(self.id), self.worker_pid) or self.outcome
         if self.end_if_killed and isinstance(error, Terminated | SystemExit | WorkerLostError):
             self.end_if_killed()
+        else:
+            self.has_lost_process = isinstance(error, SystemExit | WorkerLostError)
         with self.handling_failure(outcome or _describe_error(error, exc_info.traceback)):
             return super().on_failure(exc_info, *args, **kwargs)
 
@@ -200,7 +288,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.time_start is None:  # For example, its ETA is out of range.
             self.end(_describe_error(sys.exception() or Reject("The worker rejected the task before it started.")))
         if requeue and not self.acknowledged:
-            self.outcome = Outcome(states.RETRY)
+            self.outcome, self.is_requeued = Outcome(states.RETRY), True
+            if self.has_lost_process and self.delivery:
+                with _log_errors():
+                    self.consumer.deliveries.count_lost_process(self.delivery, self.message.payload)
         self.record(is_queued=_keeps_rejected(self.message) and not self.acknowledged, is_rejected=True)
         super().reject(requeue=requeue)
 
@@ -232,7 +323,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def record(self, *, is_queued: bool = False, is_rejected: bool = False) -> None:
         """Write the outcome, if there is one, to the spool. `is_queued` means that the broker keeps the message."""
         outcome, capture = self.outcome, self.consumer.capture
-        if outcome is None or self.is_recorded or (is_queued and self.is_interrupted):
+        if outcome is None or self.is_recorded:
+            return
+        if is_queued and self.is_interrupted:
+            self.end_delivery(states.RETRY)
             return
         self.is_recorded = True
         with _log_errors():
@@ -256,18 +350,19 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     app=self.app,
                     queues=self.consumer.get_all_queues(),
                     payload=self.message.payload,
-                    time_limits=self.find_sender_limits(outcome),
                     is_workflow_sent=self.has_returned and has_later_steps(self.message),
+                    time_limits=self.find_sender_limits(outcome.reason),
                     worker=self.hostname,
-                    attempts=self.create_attempt().retries + 1,
+                    attempts=self.get_retries() + 1,
                     warnings=warnings,
                     is_acknowledged=self.acknowledged,
                     is_rejected=is_rejected and not self.acknowledged,
                 )
             elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
                 capture.add_receipt(task_name=self.type, token=self.recovery.token)
-            elif outcome.state == states.SUCCESS and is_redelivered(self.message):
+            if outcome.state == states.SUCCESS and self.follows_delivery:
                 capture.add_success(str(self.id))
+        self.end_delivery(outcome.state)
 
     def count(self, outcome: Outcome) -> None:
         counter = self.consumer.capture.counter
@@ -289,7 +384,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def has_returned(self) -> bool:
         return bool(self.outcome and self.outcome.has_returned)
 
-    def find_warnings(self) -> Iterator[str]:
+    def end_delivery(self, state: str) -> None:
+        if self.delivery:
+            self.consumer.deliveries.end(self.delivery, state)
+        if self.follows_delivery and not (self.is_requeued or self.is_interrupted):
+            self.consumer.deliveries.deaths.reset(self.key)
+
+    def find_workflow_warnings(self) -> Iterator[str]:
         if not (self.has_returned or skips_workflow(self.message)):
             canvas = get_workflow(self.message)
             chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
@@ -297,11 +398,14 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 yield CHORD_WARNING
             if canvas.get("errbacks"):
                 yield ERRBACK_WARNING
+
+    def find_warnings(self) -> Iterator[str]:
+        yield from self.find_workflow_warnings()
         # Other tasks are acknowledged before they start, and do not wait in the worker for long.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):
             yield REDELIVERED_WARNING
 
-    def find_sender_limits(self, outcome: Outcome) -> list[float | None]:
+    def find_sender_limits(self, reason: SourceReason) -> list[float | None]:
         """Return the hard and soft time limit that the sender chose for this message.
 
         Celery also copies the task's limits into each message, where they would override those of a later release.
@@ -309,7 +413,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         limits = []
         for name, limit in zip(_TIME_LIMITS, self.time_limits, strict=False):
             task_limit = getattr(self.task, name)
-            is_outdated = outcome.reason is _TIME_LIMITS[name] and limit and task_limit and limit < task_limit
+            is_outdated = reason is _TIME_LIMITS[name] and limit and task_limit and limit < task_limit
             limits.append(None if limit == task_limit or is_outdated else limit)
         return limits
 
@@ -336,22 +440,75 @@ def _keeps_rejected(message: Message) -> bool:
     return "sqs_message" in message.delivery_info
 
 
+def _mark_acknowledgement(callback: Callable[..., Any]) -> Callable[..., Any]:
+    """If a callback acknowledges a running task, make it tell the journal first.
+
+    Celery postpones the callback, in the solo pool until the task has ended. Until then, the broker has the message.
+    """
+    message: Any = getattr(callback, "__self__", None)
+    delivery = getattr(message, "deadletters_delivery", None)
+    if delivery is None or callback != message.ack_log_error:
+        return callback
+
+    def acknowledge(*args: Any, **kwargs: Any) -> Any:
+        journal.mark(delivery.slot, journal.ACKNOWLEDGED)
+        return callback(*args, **kwargs)
+
+    return acknowledge
+
+
+def _call_before_shutdown(callback: Callable[[], None]) -> None:
+    """Precede Celery's signal handlers. A soft shutdown sends `worker_shutting_down` only after it has waited."""
+
+    def handle(previous: Callable[..., Any], *args: Any) -> None:
+        callback()
+        previous(*args)
+
+    with suppress(ValueError):  # A worker outside the main thread has no handlers.
+        for number in (signal.SIGTERM, signal.SIGQUIT, signal.SIGINT):
+            if callable(previous := signal.getsignal(number)):
+                signal.signal(number, partial(handle, previous))
+
+
 class CapturingConsumer(Consumer):  # type: ignore[misc]
     """Captures the messages that never become a request, before Celery discards them, and runs the reporter."""
 
     capture: Capture
     dashboard: Dashboard
+    deliveries: Deliveries
     reporter: Reporter | None = None
     queues: Sequence[Any] = ()
     earlier_queues: Sequence[Any] = ()
     opted_in_tasks: frozenset[str] = frozenset()
 
-    def on_ready(self) -> None:
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        self.queue_names: dict[tuple[Any, ...], list[str]] = {}
+        super().__init__(*args, **kwargs)
+
+    def create_task_handler(self, *args: Any, **kwargs: Any) -> Any:
+        """Start reporting. With several queues, tasks can arrive before the worker is ready."""
         if self.reporter is None:  # Celery also calls this after reconnecting.
             self.capture.spool.check_directory()
+            self.deliveries = Deliveries(self.capture, self.app, self.hostname)
+            self.deliveries.open_journal()
+            self.deliveries.collect(self.capture.spool)
+            _call_before_shutdown(self.deliveries.begin_shutdown)
             self.reporter = Reporter(self.capture, self.dashboard, self)
             self.reporter.start()
-        super().on_ready()
+            self.reporter.wait_for_losses()
+        return super().create_task_handler(*args, **kwargs)
+
+    def collect_losses(self) -> None:
+        self.deliveries.collect(self.capture.spool)
+        if self.reporter:
+            self.reporter.wait_for_losses()
+
+    def call_soon(self, callback: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        return super().call_soon(_mark_acknowledgement(callback), *args, **kwargs)
+
+    def call_soon_ack(self, callback: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Older versions of Celery use `call_soon` instead."""
+        return super().call_soon_ack(_mark_acknowledgement(callback), *args, **kwargs)
 
     def shutdown(self) -> None:
         """Called after the pool has stopped. Unlike the `worker_shutdown` signal, it also follows a cold shutdown."""
@@ -364,6 +521,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
                 if request.consumer is self:
                     request.interrupt()
             if self.reporter:
+                self.deliveries.close()
                 self.reporter.stop()
 
     def update_strategies(self) -> None:
@@ -388,6 +546,20 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def has_lost_broker(self) -> bool:
         return self.connection is None and self.blueprint.state == bootsteps.RUN
+
+    def find_queue_names(self, message: Message) -> list[str]:
+        """Return the cached result of `find_queues`, which is too slow to call for every task."""
+        info = message.delivery_info
+        route = info.get("exchange"), info.get("routing_key"), info.get("sqs_queue")
+        if (names := self.queue_names.get(route)) is None:
+            names = find_queues(message, self.get_all_queues(), is_amqp=describe_broker(self.app).startswith("amqp"))
+            if len(self.queue_names) < _MAX_CACHED_ROUTES:
+                self.queue_names[route] = names
+        return names
+
+    def add_task_queue(self, *args: Any, **kwargs: Any) -> None:
+        super().add_task_queue(*args, **kwargs)
+        self.queue_names.clear()
 
     def cancel_task_queue(self, queue: str) -> None:
         self.earlier_queues = self.get_all_queues()

@@ -21,6 +21,7 @@ from kombu import Queue
 from deadletters.client import connect
 from deadletters.client.api import API
 from deadletters.client.capture import Capture, Options
+from deadletters.client.deliveries import Deliveries
 from deadletters.client.directories import SpoolLocation
 from deadletters.client.remote import RemoteDashboard
 from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
@@ -122,6 +123,7 @@ class Service:
         self.queue, self.capture = queue, Capture(location.directory, "1.0", Options(**options), location.find_spools)
         self.dashboard = RemoteDashboard(API(url, token, ca_file), self.capture, app)
         self.app, self.hostname = app, "celery@test"
+        self.deliveries = Deliveries(self.capture, app, self.hostname)
         self.reporter = Reporter(self.capture, self.dashboard, self)
 
     def get_queues(self):
