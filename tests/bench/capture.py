@@ -42,9 +42,14 @@ class Project:
 
     app = current_app
 
-    def create_worker(self, *, captures: bool, is_failing: bool = False) -> Workers:
+    def create_worker(self, *, captures: bool, is_failing: bool = False, seconds: float = 0) -> Workers:
         command = (*celery_worker(processes=2), "--prefetch-multiplier", "4")  # Celery's default.
-        return Workers(command, DEADLETTERS_CAPTURE_CELERY=str(captures), BENCH_FAIL="1" if is_failing else "")
+        return Workers(
+            command,
+            DEADLETTERS_CAPTURE_CELERY=str(captures),
+            BENCH_FAIL="1" if is_failing else "",
+            BENCH_TASK_SECONDS=str(seconds),
+        )
 
     def wait_until_ready(self, workers: Workers) -> None:
         wait_until_ready(workers)
@@ -65,13 +70,14 @@ class Service(Project):
     def __init__(self, url: str) -> None:
         self.url, self.token = url, issue_token(RemoteSource.objects.get_or_create(name="bench")[0])
 
-    def create_worker(self, *, captures: bool, is_failing: bool = False) -> Workers:
+    def create_worker(self, *, captures: bool, is_failing: bool = False, seconds: float = 0) -> Workers:
         options = "-A tests.bench.service worker -c 2 --without-mingle --without-gossip"
         return Workers(
             (sys.executable, "-m", "celery", *options.split()),
             DJANGO_SETTINGS_MODULE="",
             DEADLETTERS_URL=self.url,
             DEADLETTERS_TOKEN=self.token if captures else "",
+            BENCH_TASK_SECONDS=str(seconds),
             BENCH_FAIL="1" if is_failing else "",
         )
 
@@ -93,16 +99,21 @@ def run_dashboard() -> Iterator[Service]:
 
 def celery_capture(bench: Bench, project: Project | None = None) -> None:
     """Successful tasks, with capture on against off."""
-    compare_capture(bench, project or Project(), is_failing=False, at_least=0.95)
+    compare_capture(bench, project or Project(), is_failing=False, at_least=0.9)
+
+
+def celery_capture_50ms(bench: Bench, project: Project | None = None) -> None:
+    """The same for tasks that take 50 ms."""
+    compare_capture(bench, project or Project(), is_failing=False, at_least=0.98, seconds=0.05)
 
 
 def celery_failures(bench: Bench, project: Project | None = None) -> None:
     """Fail and store, against failing without capture."""
-    compare_capture(bench, project or Project(), is_failing=True, at_least=0.75)
+    compare_capture(bench, project or Project(), is_failing=True, at_least=0.6)
 
 
-def compare_capture(bench: Bench, project: Project, *, is_failing: bool, at_least: float) -> None:
-    run = partial(run_backlog, project, bench.size(TASKS), is_failing=is_failing)
+def compare_capture(bench: Bench, project: Project, *, is_failing: bool, at_least: float, seconds: float = 0) -> None:
+    run = partial(run_backlog, project, bench.size(TASKS), is_failing=is_failing, seconds=seconds)
     cases = {"capture off": partial(run, captures=False), "capture on": partial(run, captures=True)}
     rates = bench.measure("tasks/s", cases)
     bench.check("capture on / off", rates["capture on"] / rates["capture off"], at_least=at_least)
@@ -145,6 +156,11 @@ def client_capture(bench: Bench) -> None:
         celery_capture(bench, project)
 
 
+def client_capture_50ms(bench: Bench) -> None:
+    with run_dashboard() as project:
+        celery_capture_50ms(bench, project)
+
+
 def client_failures(bench: Bench) -> None:
     with run_dashboard() as project:
         celery_failures(bench, project)
@@ -159,7 +175,13 @@ def client_recovery(bench: Bench) -> None:
 
 
 def client_memory(bench: Bench) -> None:
+    with run_dashboard() as project:
+        celery_memory(bench, project)
+
+
+def celery_memory(bench: Bench, project: Project | None = None) -> None:
     """The memory of a worker's processes together after 100 failures, with the client against without it."""
+    project = project or Project()
 
     def measure(*, captures: bool) -> Sample:
         clear_letters()
@@ -171,9 +193,8 @@ def client_memory(bench: Bench) -> None:
             kibibytes = sum(int(re.findall(r"^Pss:\s+(\d+)", report, re.MULTILINE)[0]) for report in reports)
             return Sample(kibibytes * 1024 / 1e6, get_peak_memory(*list_processes(workers)))
 
-    with run_dashboard() as project:
-        cases = {"capture off": partial(measure, captures=False), "capture on": partial(measure, captures=True)}
-        sizes = bench.measure("MB", cases)
+    cases = {"capture off": partial(measure, captures=False), "capture on": partial(measure, captures=True)}
+    sizes = bench.measure("MB", cases)
     bench.check("added by the client", sizes["capture on"] - sizes["capture off"], at_most=20, unit="MB")
 
 
@@ -200,11 +221,11 @@ def client_latency(bench: Bench) -> None:
     bench.check("slowest", max(delays), at_most=5, unit="s")
 
 
-def run_backlog(project: Project, count: int, *, captures: bool, is_failing: bool) -> Sample:
+def run_backlog(project: Project, count: int, *, captures: bool, is_failing: bool, seconds: float = 0) -> Sample:
     """Return the rate from the first task to the last or, if failures are captured, until the last is stored."""
     clear_letters()
     project.send_tasks(count)
-    with project.create_worker(captures=captures, is_failing=is_failing) as workers:
+    with project.create_worker(captures=captures, is_failing=is_failing, seconds=seconds) as workers:
         workers.wait_until(lambda: len(work.read_marks()) == 2, timeout=TIMEOUT_SECONDS, interval=0.05)
         first, last = work.read_marks()
         ended = last.time

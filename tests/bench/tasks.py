@@ -6,6 +6,8 @@ from celery.signals import task_received
 
 from tests.bench import work
 
+TASK_SECONDS = float(os.environ.get("BENCH_TASK_SECONDS", "0"))
+
 
 @shared_task(name="bench.ping")
 def ping(payload):
@@ -17,6 +19,8 @@ def ping(payload):
 def fail_on_request(payload):
     """A plain Celery task that fails in a worker that has BENCH_FAIL set."""
     work.noop(payload)
+    if TASK_SECONDS:
+        time.sleep(TASK_SECONDS)
     if os.environ.get("BENCH_FAIL"):
         raise ValueError(f"Order {payload['number']} was declined.")
 
