@@ -77,6 +77,11 @@ class Worker(Deliveries):
         return [record for batch in self.capture.spool.read_batches() for record in batch]
 
 
+@pytest.fixture(autouse=True)
+def use_own_brokers(monkeypatch):
+    monkeypatch.delenv("CELERY_BROKER_URL", raising=False)
+
+
 @pytest.fixture
 def old(tmp_path):
     return Worker(tmp_path, "old")
