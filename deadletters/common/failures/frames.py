@@ -85,7 +85,7 @@ def read_statement(file: str, code: CodeType, line_number: int, instruction: int
     source = _ESCAPE.sub("__", "".join(lines))
     try:
         nodes: list[Any] = [node for node in ast.walk(ast.parse(source)) if hasattr(node, "end_col_offset")]
-    except (SyntaxError, ValueError, RecursionError):  # For example, the frame belongs to a template.
+    except Exception:  # For example, the frame belongs to a template.
         return own_line
     position = next(islice(code.co_positions(), instruction // 2, None), None) if instruction >= 0 else None
     _, end_line, column, end_column = position if position and position[0] == line_number else (None,) * 4
@@ -94,7 +94,7 @@ def read_statement(file: str, code: CodeType, line_number: int, instruction: int
 
     # The body of a statement such as `if` is left out.
     spans = [
-        range(node.lineno, node.body[0].lineno if hasattr(node, "body") else node.end_lineno + 1)
+        range(node.lineno, node.body[0].lineno if hasattr(node, "body") else (node.end_lineno or 0) + 1)
         for node in nodes
         if isinstance(node, ast.stmt) and not isinstance(node, ast.Match)
     ]

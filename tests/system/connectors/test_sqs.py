@@ -137,3 +137,12 @@ def test_celery_task_starts_afresh_and_returns_to_its_letter(sqs, lea):
     assert changed == {"retries", "expires", "argsrepr", "kwargsrepr", TOKEN_HEADER, "deadletters-task-id"}
     assert after == {name: value for name, value in before.items() if name != "headers"}
     assert [letter.occurrence_count for letter in import_from_source()] == [2]
+
+
+@pytest.mark.slow
+def test_error_that_eventbridge_records_is_imported(sqs):
+    values = {"ERROR_CODE": "NO_PERMISSIONS", "ERROR_MESSAGE": "Access is denied."}
+    attributes = {name: {"DataType": "String", "StringValue": value} for name, value in values.items()}
+    sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="{}", MessageAttributes=attributes)
+
+    assert import_from_source()[0].error_text == "NO_PERMISSIONS: Access is denied."
