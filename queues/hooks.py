@@ -35,7 +35,8 @@ def parse_dead_letter(message: Message) -> DeadLetter:
     body = store.read(letter.id) if store else None
     if body and letter.failure:
         subjects = tuple(dict.fromkeys(letter.failure.subjects + body.subjects))
-        return replace(letter, failure=replace(letter.failure, subjects=subjects))
+        error, trace = body.hide_secrets(letter.failure.message), body.hide_secrets(letter.failure.trace)
+        return replace(letter, failure=replace(letter.failure, message=error, trace=trace, subjects=subjects))
     return letter
 
 

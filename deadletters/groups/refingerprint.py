@@ -8,6 +8,7 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 from copy import copy
+from functools import partial
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -28,6 +29,7 @@ from deadletters.models import (
     Occurrence,
     RecoveryStatus,
 )
+from deadletters.payloads.secrets import LazySecrets
 from deadletters.policies import apply
 from deadletters.policies.decisions import apply_policies
 from deadletters.subjects import holds
@@ -68,6 +70,7 @@ def refingerprint(limit: int = 5_000, seconds: float = 15) -> int:
         if not letters:
             break
         moves: defaultdict[tuple[Any, FingerprintKey], list[DeadLetter]] = defaultdict(list)
+        secrets = LazySecrets([letter.pk for letter in letters])
         for letter in letters:
             fingerprint = compute_fingerprint(
                 letter.error_text,
@@ -75,6 +78,7 @@ def refingerprint(limit: int = 5_000, seconds: float = 15) -> int:
                 reason=letter.failure_reason,
                 message_type=letter.message_type,
                 custom_key=letter.custom_key,
+                hide=partial(secrets.hide, letter.pk),
             )
             moves[letter.error_fingerprint, (fingerprint.value, fingerprint.version)].append(letter)
             if time.monotonic() >= deadline:

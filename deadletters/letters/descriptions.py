@@ -7,6 +7,7 @@ from deadletters.errors.error_lines import get_error_line
 from deadletters.errors.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
 from deadletters.models import DeadLetter, FailureGroup, Occurrence
 from deadletters.payloads.letters import MAX_FIELD_LENGTH, get_view_version
+from deadletters.payloads.secrets import hide_secrets
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_and_truncate, mask_text
 
@@ -55,6 +56,8 @@ def describe(group: FailureGroup, limit: int = MAX_FIELD_LENGTH) -> None:
 
 def _describe_error(group: FailureGroup, sample: tuple[str | None, str | None, int], limit: int) -> None:
     text, cause, reason = sample
+    if text and group.sample_letter_id:
+        text = hide_secrets(group.sample_letter_id, text)
     text = text and mask_and_truncate(text, limit)
     error = compute_fingerprint(text, cause=cause or "", reason=reason)
     # An error without an exception type is titled with a real message, which is easier to read than its pattern.

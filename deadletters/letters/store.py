@@ -1,8 +1,10 @@
 """The dead letter store that the queues call. Everything here runs in the caller's transaction."""
 
 import json
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
+from functools import cache
 from typing import Any
 from uuid import UUID
 
@@ -15,6 +17,7 @@ from deadletters.connectors.transport import find_secrets, load_letters
 from deadletters.core import wakeups
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter
+from deadletters.payloads.secrets import load_letter_secrets, load_message_secrets
 from deadletters.subjects import scan
 from deadletters.subjects.finding import find_subjects
 from deadletters.subjects.rules import load_rules
@@ -32,6 +35,7 @@ from queues.core.hooks import StoredBody
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import execute, fetch_all, fetch_value
+from queues.masking.quoted import Secrets
 
 _BODY_SQL = """
 SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
@@ -61,7 +65,9 @@ class Store:
         first = messages[0]
         if not first.source or not first.generation:
             raise ValueError("A failed message must have a source and a generation.")
-        moves = [_serialize_failed(message) for message in messages]
+        with_secrets = [message.source_id for message in messages if message.may_have_secrets]
+        load_secrets = cache(lambda: load_message_secrets(first.source, with_secrets, math.inf))
+        moves = [_serialize_failed(message, load_secrets) for message in messages]
         rows = fetch_all(
             "SELECT * FROM deadletters_move_batch(%s, %s, %s, %s, %s)",
             [first.source, json.dumps(moves), first.instance_id, first.generation, first.lease_token],
@@ -147,7 +153,13 @@ class Store:
             metadata=metadata,
             envelope_raw=None if raw is None else bytes(raw),
             subjects=tuple(subject for finding in findings for subject in finding.subjects),
+            hide_secrets=load_letter_secrets([dead_letter_id])[dead_letter_id].hide,
         )
+
+    def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]]) -> list[str]:
+        """Given (message id, error) pairs, return the errors without the values that are masked in their messages."""
+        secrets = load_message_secrets(source, {message_id for message_id, error in errors if error})
+        return [secrets[message_id].hide(error) for message_id, error in errors]
 
     def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:
         """Store broker messages that the inbox rejected. A message that already has a letter is ignored."""
@@ -215,11 +227,16 @@ def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
     }
 
 
-def _serialize_failed(message: FailedMessage) -> dict[str, Any]:
+def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping[UUID, Secrets]]) -> dict[str, Any]:
     text = message.failure.text if message.failure else None
     custom_key = message.failure.detail.get(CUSTOM_KEY) if message.failure else None
     fingerprint = compute_fingerprint(
-        text, cause=message.cause, reason=message.reason, message_type=message.message_type, custom_key=custom_key
+        text,
+        cause=message.cause,
+        reason=message.reason,
+        message_type=message.message_type,
+        custom_key=custom_key,
+        hide=lambda part: load_secrets()[message.source_id].hide(part),
     )
     return {
         "dead_letter_id": str(uuid7()),

@@ -4,8 +4,9 @@ Only recovery, editing and the audited reveal read the original. Building a view
 processed is hidden, and `MaskedJSON.hidden_reason` says why.
 """
 
+import re
 from collections.abc import Iterator, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, cached_property
 from hashlib import sha256
 from typing import Any
@@ -30,10 +31,11 @@ from django.db.models.functions import Coalesce, Left, Substr
 from psycopg import errors
 
 from deadletters.common.calls import MAX_PARAMETERS_LENGTH
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.payloads.decoders import describe_decoders
 from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
 from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
+from queues.masking.quoted import Secrets
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
 VERSION = 4
@@ -57,6 +59,7 @@ _LETTER_ERRORS = (
     errors.StatementTooComplex,
 )
 """The errors that the contents of one letter can cause while they are read."""
+_ERROR_HEADER = re.compile("error|exception|fault|fail|reason|stack|traceback", re.IGNORECASE)
 
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
 """The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
@@ -73,15 +76,30 @@ class MaskedLetter:
 
     @cached_property
     def payload(self) -> MaskedJSON:
+        return self._mask_payload(self._letter.payload_start, self._only)
+
+    @cached_property
+    def secrets(self) -> Secrets:
+        """The masked values of the original payload and of the metadata, which are hidden in all the errors."""
+        letter, original = self._letter, None
+        if letter.edited_version:
+            versions = DeadLetterPayload.objects.filter(dead_letter=letter.pk, version=1)
+            original = versions.values_list(select_payload(LETTER_PAYLOAD), flat=True).first()
+        if original is None and self._only is None:
+            return Secrets(self.payload, self._metadata)
+        payload = self._mask_payload(letter.payload_start if original is None else original)
+        return Secrets(payload, mask_column(letter.metadata_start))
+
+    def _mask_payload(self, data: bytes, only: Set[str] | None = None) -> MaskedJSON:
         letter = self._letter
         return mask_payload(
-            letter.payload_start,
+            data,
             source=letter.source_table,
             message_type=letter.message_type,
             metadata=letter.metadata_start,
             worker_view=letter.worker_view,
             parameters=self.parameters,
-            only=self._only,
+            only=only,
         )
 
     @property
@@ -90,17 +108,27 @@ class MaskedLetter:
         return str(self._letter.parameters)
 
     @cached_property
-    def metadata(self) -> MaskedJSON:
+    def _metadata(self) -> MaskedJSON:
         return mask_column(self._letter.metadata_start, self._only)
+
+    @cached_property
+    def metadata(self) -> MaskedJSON:
+        """The headers and properties. A consumer may have recorded its error in the headers."""
+        headers = self._metadata.get("headers")
+        if not headers or not isinstance(headers.value, dict):
+            return self._metadata
+        names = filter(_ERROR_HEADER.search, headers.value)
+        hidden = {name: self.secrets.hide_in_json(headers.value[name]) for name in names}
+        return replace(self._metadata, value=self._metadata.value | {"headers": headers.value | hidden})
 
     @cached_property
     def detail(self) -> MaskedJSON:
         """The structured failure. Its member "detail" is what the handler reported."""
-        return mask_column(self._letter.detail_start)
+        return mask_detail(self._letter.detail_start, self.secrets)
 
     @cached_property
     def error(self) -> str | None:
-        return mask_field(self._letter.error_text)
+        return mask_field(self.secrets.hide(self._letter.error_text))
 
     @property
     def headers(self) -> dict[str, Any]:
@@ -157,7 +185,8 @@ def read_letters(
 
 
 def _read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
-    rows = with_contents(DeadLetter.objects.filter(pk__in=letter_ids).only("source_table", "message_type"))
+    fields = ("source_table", "message_type", "edited_version")
+    rows = with_contents(DeadLetter.objects.filter(pk__in=letter_ids).only(*fields))
     try:
         with transaction.atomic():
             letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
@@ -177,7 +206,7 @@ def _read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter |
 
 def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLetter:
     """Return the masked view of a letter that was loaded through `with_contents`. For `only`, see `mask_json`."""
-    return MaskedLetter(letter, only)
+    return getattr(letter, "masked_view", None) or MaskedLetter(letter, only)
 
 
 def select_json(column: Expression | F, length: int = MAX_JSON_LENGTH + 1) -> Func:
@@ -199,6 +228,12 @@ def mask_column(text: str | None, only: Set[str] | None = None) -> MaskedJSON:
     if text is None:
         return MaskedJSON(None)
     return mask_json(text, is_complete=0 < len(text) <= MAX_JSON_LENGTH, max_steps=MAX_JSON_STEPS, only=only)
+
+
+def mask_detail(text: str | None, secrets: Secrets) -> MaskedJSON:
+    """Mask a failure's detail, selected by `select_json`."""
+    detail = mask_column(text)
+    return replace(detail, value=secrets.hide_in_json(detail.value))
 
 
 def mask_field(text: str | None, budget: Budget | None = None) -> str | None:

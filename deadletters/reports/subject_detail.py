@@ -19,7 +19,7 @@ from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.filters import Cursor, CursorPage
 from deadletters.letters.queries.detail import get_stream_name
 from deadletters.letters.queries.listing import get_cursor
-from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, with_subjects
+from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, load_error_lines, with_subjects
 from deadletters.letters.queries.timeline import Event, Timeline
 from deadletters.models import (
     DeadLetter,
@@ -32,6 +32,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
+from deadletters.payloads.secrets import PAGE_SECONDS, load_letter_secrets
 from deadletters.subjects.queries import count_by_subject, get_subject_key
 from queues.core.sources import Queue
 from queues.models import Source, Stream
@@ -163,16 +164,15 @@ def get_summary(subject_type: str, subject_id: str) -> SubjectSummary:
         for error, members in by_error.items()
     }
     top = sorted(by_error, key=lambda error: (-open_counts[error], -len(by_error[error])))[:MAX_ERRORS]
-    latest_letters: Any = (
-        DeadLetter.objects.only("message_type", "dead_lettered_at")
-        .annotate(error_prefix=Left("error_text", MAX_TEXT_LENGTH))
-        .in_bulk([by_error[error][0].pk for error in top])
+    latest_letters: Any = DeadLetter.objects.only("message_type", "dead_lettered_at").in_bulk(
+        [by_error[error][0].pk for error in top]
     )
+    load_error_lines(latest_letters.values())
     errors = [
         SubjectError(
             group_id=error if isinstance(error, UUID) else None,
             latest=latest,
-            message=mask_error_line(latest.error_prefix or "")[:SHOWN_ERROR_LENGTH],
+            message=latest.error_line or "",
             sources=sorted({letter.source_table for letter in by_error[error]}),
             open=open_counts[error],
             total=len(by_error[error]),
@@ -267,11 +267,16 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
         .defer("error_text", "last_reported_error", "failure_detail")
         .annotate(error_prefix=Left("error_text", MAX_TEXT_LENGTH))
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
-    )
-    for occurrence in occurrences[: MAX_EVENTS + 1]:
+    )[: MAX_EVENTS + 1]
+    # The rows have the latest errors, so only earlier errors need a payload.
+    lines = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line or "" for row in rows}
+    earlier = {each.dead_letter_id for each in occurrences if (each.dead_letter_id, each.number) not in lines}
+    secrets = load_letter_secrets(earlier, PAGE_SECONDS)
+    for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
         summary = _("dead-lettered again") if occurrence.number > 1 else _("dead-lettered")
-        error = mask_error_line(occurrence.error_prefix or "")[:SHOWN_ERROR_LENGTH]
+        if (error := lines.get((letter_id, occurrence.number))) is None:
+            error = mask_error_line(secrets[letter_id].hide(occurrence.error_prefix or ""))[:SHOWN_ERROR_LENGTH]
         add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error)
         if occurrence.recovery_sent_at:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")

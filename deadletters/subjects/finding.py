@@ -72,6 +72,8 @@ def find_subjects(
         findings.append(finding)
         if finding.rules and payload and max(map(len, (payload, metadata, worker_view or ""))) < SMALL_LENGTH:
             small[finding.letter_id] = SimpleNamespace(
+                pk=finding.letter_id,
+                edited_version=finding.edited_version,
                 source_table=finding.source,
                 message_type=finding.message_type,
                 payload_start=payload,

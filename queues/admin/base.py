@@ -14,6 +14,7 @@ from django.template.loader import render_to_string
 from django.utils.safestring import SafeString
 
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
+from queues.conf import dead_letter_store
 from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_TEXT = 4_000
@@ -145,6 +146,14 @@ def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
 
     column.__name__ = name  # The admin derives the column's CSS class from it.
     return column
+
+
+def hide_secrets(source: str, rows: Sequence[Any], id_field: str, error_field: str) -> None:
+    """Remove the secrets of each row's message from its error, in memory."""
+    if store := dead_letter_store():
+        errors = store.hide_secrets(source, [(getattr(row, id_field), getattr(row, error_field)) for row in rows])
+        for row, error in zip(rows, errors, strict=True):
+            setattr(row, error_field, error)
 
 
 def table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> SafeString | str:

@@ -1,12 +1,13 @@
-"""Admin pages for queued messages. Message bodies are never loaded."""
+"""Admin pages for queued messages. Message bodies are never shown."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from django.contrib import admin
 from django.db.models import Q
 from django.http import HttpRequest
 
-from queues.admin.base import ReadOnlyAdmin, table
+from queues.admin.base import ReadOnlyAdmin, hide_secrets, table
 from queues.admin.records import cursor_table
 from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, Stream
 
@@ -15,6 +16,9 @@ BODY_FIELDS = ("event_data", "metadata", "scope", "envelope_raw", "failure_detai
 
 class QueueTableAdmin(ReadOnlyAdmin):
     """Base admin for the queue tables. Lists are ordered by id, because an extra index would slow down writes."""
+
+    def prepare_rows(self, rows: Sequence[Any]) -> None:
+        hide_secrets(self.opts.db_table, rows, "pk", "error")
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         return [*super().get_fields(request, obj), "stream"]

@@ -1,12 +1,13 @@
 """Admin pages for the event store and the delivery log."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from queues.admin.base import MAX_LINE, ReadOnlyAdmin, table
+from queues.admin.base import MAX_LINE, ReadOnlyAdmin, hide_secrets, table
 from queues.masking.text import mask_and_truncate
 from queues.models import (
     DeliveryLogEntry,
@@ -52,3 +53,7 @@ class DeliveryLogAdmin(ReadOnlyAdmin):
         "logged_at", "source", "message_id", "attempt", "outcome", "duration_ms", "generation",
         "failure_message",
     )  # fmt: skip
+
+    def prepare_rows(self, rows: Sequence[Any]) -> None:
+        for source in {row.source for row in rows}:
+            hide_secrets(source, [row for row in rows if row.source == source], "message_id", "failure_message")

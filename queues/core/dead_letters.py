@@ -33,6 +33,7 @@ class FailedMessage:
         generation: That worker's build.
         lease_token: The message is moved only if it still has this lease.
         blocks_stream: Block the message's stream until the dead letter is resolved.
+        may_have_secrets: False if the message need not be read to find secrets that the error quotes.
     """
 
     source: str
@@ -46,6 +47,7 @@ class FailedMessage:
     generation: str
     lease_token: UUID
     blocks_stream: bool = False
+    may_have_secrets: bool = True
     message_type: str = ""
 
 
@@ -141,6 +143,10 @@ class DeadLetterStore(Protocol):
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
         """Return a dead letter's current body, including edits, or None if the letter does not exist."""
+        ...
+
+    def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]]) -> list[str]:
+        """Given (message id, error) pairs, return the errors without the values that are masked in their messages."""
         ...
 
     def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:

@@ -24,6 +24,7 @@ class StoredBody:
     metadata: str
     envelope_raw: bytes | None
     subjects: tuple[Subject, ...] = ()
+    hide_secrets: Callable[[str], str] = field(default=str, compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -25,6 +25,7 @@ from queues.core.outcomes import (
 )
 from queues.core.registry import AfterDeath, Handler
 from queues.core.sources import OUTBOX, PERSPECTIVES
+from queues.masking.text import mentions_secret
 from queues.store.bodies import Body
 from queues.store.claims import ClaimedMessage, Lease
 
@@ -44,6 +45,7 @@ class Delivery:
         body: None until the body has been loaded.
         started_at: When the handler was called, in seconds since the epoch, or None if it was not called.
         deadline: While user code is running, the `time.monotonic()` value by which it must return.
+        may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
     """
 
     lease: Lease
@@ -54,6 +56,7 @@ class Delivery:
     body: Body | None = None
     started_at: float | None = None
     deadline: float | None = None
+    may_have_secrets: bool = True
 
     @property
     def releases(self) -> int:
@@ -76,6 +79,11 @@ class Delivery:
         if self.handler is None:
             return source == PERSPECTIVES
         return self.handler.after_death is AfterDeath.HOLD
+
+    def check_for_secrets(self, body: Body | None) -> None:
+        """Take a quick look at the body of a failed message, which usually saves reading it again to mask the error."""
+        if body and body.envelope_raw is None and body.recovery is None:
+            self.may_have_secrets = mentions_secret(body.event_data + body.metadata)
 
     def result(self, kind: OutcomeKind) -> "Result":
         """Return a result that counts the handler call, if there was one."""

@@ -187,8 +187,9 @@ class JobRunner:
         """
         self.journal.set_state(delivery.index, State.RUNNING)
         call = dispatch.prepare(delivery)
-        delivery.body = None  # The claim may stay in memory for much longer than this message runs.
+        body, delivery.body = delivery.body, None  # The claim may stay in memory much longer than this message runs.
         if isinstance(call, Result):
+            delivery.check_for_secrets(body)
             self.journal.set_state(delivery.index, State.UNRECORDED)
             return call
 
@@ -199,8 +200,9 @@ class JobRunner:
         context.run(calling.deadline.set, deadline)
         try:
             returned = context.run(call)
-        except TimeoutError as error:
-            if time.monotonic() >= deadline:
+        except Exception as error:
+            delivery.check_for_secrets(body)
+            if isinstance(error, TimeoutError) and time.monotonic() >= deadline:
                 raise TimeLimitExceeded(self.time_limit) from error
             raise
         if time.monotonic() >= deadline:

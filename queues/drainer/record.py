@@ -152,6 +152,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         generation=conf().generation,
         lease_token=delivery.lease.token,
         blocks_stream=delivery.blocks_stream,
+        may_have_secrets=delivery.may_have_secrets,
     )
     fallbacks = [
         result.failure and Failure(message=result.failure.message),
@@ -226,6 +227,9 @@ def write_log(results: Sequence[Result]) -> None:
             continue
         if result.attempts == row.attempts and result.kind not in (OutcomeKind.TERMINAL, OutcomeKind.WORKER_LOST):
             continue  # No attempt was made.
+        if failure and result.delivery.may_have_secrets and (store := dead_letter_store()):
+            # The log outlives the message, without which its secrets cannot be recognised.
+            failure = replace(failure, message=store.hide_secrets(source, [(row.message_id, failure.message)])[0])
         entries.append(
             {
                 "source": source,

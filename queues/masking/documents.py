@@ -28,8 +28,8 @@ from queues.core.json_text import (
 )
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
-WALKER_VERSION = 2
-"""Increase this when a change to this module changes its results, so that stored views are rebuilt."""
+WALKER_VERSION = 3
+"""Increase this when a change to this module or to `quoted` changes its results, so that stored views are rebuilt."""
 
 MAX_VALUES = 50_000
 MAX_CHARACTERS = 1_000_000
@@ -86,12 +86,14 @@ class MaskedJSON:
         hidden_reason: A sentence that says why all or part of the document was not examined and is hidden, or "".
         is_decoded: The document is a decoder's view of bytes that are not JSON.
         has_decoder_error: A configured decoder has raised an exception. It may succeed later.
+        secrets: Each masked value, including those of JSON inside strings. See `masking.quoted`.
     """
 
     value: Any
     hidden_reason: str = ""
     is_decoded: bool = False
     has_decoder_error: bool = False
+    secrets: Sequence[Masked] = field(default=(), compare=False, repr=False)
 
     @cached_property
     def text(self) -> str:
@@ -146,7 +148,8 @@ def mask_json(
     if isinstance(value, Gap):
         return MaskedJSON(None, _REASONS[value])
     walker = _Walker(characters=MAX_CHARACTERS, values=MAX_VALUES, budget=Budget(max_steps), only=only)
-    return MaskedJSON(walker.visit_payload(value, parameters), _REASONS[gap or walker.hidden_reason])
+    masked = walker.visit_payload(value, parameters)
+    return MaskedJSON(masked, _REASONS[gap or walker.hidden_reason], secrets=walker.secrets)
 
 
 def mask(value: Any, parameters: str = "") -> Any:
@@ -178,6 +181,7 @@ class _Walker:
     only: Set[str] | None = None
     masked_keys: dict[str, str] = field(default_factory=dict)
     masks: int = 0
+    secrets: list[Masked] = field(default_factory=list)
     escape_level: int = 0
     hidden_reason: Gap | None = None
     secret_arguments: dict[int, tuple[Any, set[Any]]] = field(default_factory=dict)
@@ -187,6 +191,9 @@ class _Walker:
         if parameters and isinstance(payload, Mapping | list | tuple):
             self.linked_parameters = get_linked_parameters(parameters)
             self.mark_arguments(_get_pairs(payload) or list(zip(("args", "kwargs"), payload, strict=False)), parameters)
+        if {"dead_letter_id", "occurrence_count", "failure"} <= (members := dict(_get_pairs(payload))).keys():
+            # The message of a dead-letter hook copies an error, which can quote the secrets of another payload.
+            self.secret_arguments[id(members["failure"])] = members["failure"], {"text", "detail"}
         return self.visit(payload)
 
     def mark_arguments(self, call: Sequence[tuple[Any, Any]], parameters: str, skip: int = 0) -> None:
@@ -231,7 +238,8 @@ class _Walker:
     def visit(self, value: Any, depth: int = 0, *, is_secret: bool = False) -> Any:
         if is_secret:
             self.masks += 1
-            return Masked(MASK, value, is_by_position=True)
+            self.secrets.append(Masked(MASK, value, is_by_position=True))
+            return self.secrets[-1]
         if isinstance(value, Gap):
             # Broken JSON is found only inside strings. The sender's text ends there, so it is not a limit of ours.
             return "…" if value is Gap.INVALID else self.hide(value, value)
@@ -278,6 +286,8 @@ class _Walker:
             if isinstance(key, Masked):
                 distinct = Masked(distinct, original_key)
             result[distinct] = self.visit(value, depth, is_secret=original_key in secret_keys)
+            if original_key in _REPR_HEADERS and original_key in secret_keys:
+                self.secrets.pop()  # The payload tells which of these arguments are secret.
         return result
 
     def visit_scalar(self, value: Any, depth: int) -> Any:
@@ -296,7 +306,8 @@ class _Walker:
         if masked == text:
             return make_storable(text) if isinstance(value, str) else value
         self.masks += 1
-        return Masked(make_storable(masked), value)
+        self.secrets.append(Masked(make_storable(masked), value))
+        return self.secrets[-1]
 
     def mask_string(self, text: str, depth: int) -> str:
         """Mask the JSON documents in a text by their structure, and then the text as a whole."""

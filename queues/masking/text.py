@@ -40,6 +40,7 @@ _PARTIAL_SECRET_LENGTH = 200
 _MAX_DECODINGS = 3
 """How many layers of percent-encoding are searched. A URL gains a layer each time it is nested in another URL."""
 _MAX_PASSES = 4
+_MAX_QUICK_LENGTH = 250_000
 _PRIVATE_KEY_MEMBERS = frozenset({"d", "p", "q", "dp", "dq", "qi", "k"})
 """The secret members of a JSON Web Key (RFC 7518)."""
 
@@ -49,6 +50,8 @@ _ESCAPE = re.compile(r"%[0-9a-fA-F]{2}")
 _CONTROL_SEQUENCE = re.compile(r"(?:\x1b|\\x1b|\\u001b)\[[\d;]{0,20}+m|\\x[01][0-9a-f]")
 _URL_PART = re.compile(r"""[^\s,;&"'<>]*+""")  # The rest of one name=value pair of a query string.
 _FIELD_NAME = re.compile(r"[\w.\[\]-]{1,100}")
+_URL_WITH_SECRET = re.compile(r'://[^\s"]{0,200}?(?:@|hook|/bot|\?)')
+_NAME_START = re.compile(r"[\w. -]++")  # Matches reversed text.
 _LONG_WORD = re.compile(r"(?<![\w.+-])[\w.+-]{1000,}+")
 
 # This is read on import, because an upgrade can replace the files while this process still runs the old rules.
@@ -109,6 +112,18 @@ def get_rules_version() -> str:
 def is_secret(key: str) -> bool:
     """Return True if a field name says that its value is a secret, ignoring case, separators and trailing digits."""
     return _get_rules().names.is_secret(key)
+
+
+def mentions_secret(text: str) -> bool:
+    """Return True if a text has a secret name, or a URL that may hold a secret. Much faster than masking it."""
+    if len(text) > _MAX_QUICK_LENGTH:
+        return True
+    names = _get_rules().names
+    for fragment in names.fragment.finditer(fold_case(text)):
+        start = _NAME_START.match(text[max(fragment.start() - 100, 0) : fragment.start()][::-1])
+        if names.get_kind(text[fragment.start() - (start.end() if start else 0) : fragment.end()]):
+            return True
+    return bool(_URL_WITH_SECRET.search(text))
 
 
 def find_secret_keys(items: Collection[tuple[Any, Any]]) -> set[Any]:
@@ -172,23 +187,23 @@ def mask_and_truncate(text: str, limit: int, budget: Budget | None = None) -> st
     return masked[:limit] + truncation_marker(len(text))
 
 
-def mask_text(text: str, budget: Budget | None = None) -> str:
-    """Mask the secrets in free text. Masking the result changes nothing.
+def mask_text(text: str, budget: Budget | None = None, *, known: Sequence[Span] = ()) -> str:
+    """Mask the secrets in free text, and those at `known` offsets. Masking the result changes nothing.
 
     Returns `TOO_COMPLEX` if the budget is exceeded. The default budget grows with the text's length.
     """
     try:
-        return _mask_text(text, budget or Budget(min(50_000 + 28 * len(text), MAX_STEPS)))
+        return _mask_text(text, budget or Budget(min(50_000 + 28 * len(text), MAX_STEPS)), known)
     except _BudgetExceeded:
         return TOO_COMPLEX
 
 
-def _mask_text(text: str, budget: Budget) -> str:
+def _mask_text(text: str, budget: Budget, known: Sequence[Span]) -> str:
     rules, length = _get_rules(), len(text)
     # A mask can change how the text around it is read, so the rules are applied until they find nothing more.
     for _ in range(_MAX_PASSES):
         head = text[:MAX_TEXT_LENGTH]
-        masked = _replace(head, _find_secrets(head, rules, budget))
+        masked, known = _replace(head, [*known, *_find_secrets(head, rules, budget)]), ()
         if "%" in masked:
             masked = _replace(masked, _find_percent_encoded(masked, rules, budget))
         if masked == text:

@@ -1,6 +1,7 @@
 """Build the rows that `deadletters_import` and `deadletters_pair_sightings` store. See `sql/connectors.sql`."""
 
 import json
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -30,11 +31,15 @@ from deadletters.connectors.receipts import IssuedToken
 from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
 from deadletters.errors.fingerprints import CUSTOM_KEY, Fingerprint, compute_fingerprint
 from deadletters.models import Erasure
+from deadletters.payloads.letters import mask_column
+from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.payloads.secrets import load_letter_secrets
 from queues.conf import conf
 from queues.core.exceptions import InvalidMessage
 from queues.core.outcomes import Cause
 from queues.core.payloads import build_placeholder, encode_bytes
-from queues.masking.text import mask_tokens
+from queues.masking.quoted import Secrets
+from queues.masking.text import mask_tokens, mentions_secret
 
 MAX_BUILD_LENGTH = 150  # Leaves room for the truncation marker.
 
@@ -54,10 +59,10 @@ class RowBuilder:
         self.limits = conf().payload_limits()
         self.excerpt = cache(excerpt)
         self.mask_error_line = cache(mask_error_line)
-        self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint]] = {}
+        self.errors: dict[tuple[object, ...], tuple[Failure, Fingerprint, list[str]]] = {}
 
     def build(self, arrival: Arrival, match: Match) -> dict[str, Any]:
-        row, letter = self.describe_message(arrival), match.letter
+        row, letter = self.describe_message(arrival, match.letter), match.letter
         row |= {"source_id": match.source_id, "import_key": arrival.import_key, "is_new": letter is None}
         if sightings := _update_sightings(arrival, match):
             row["origin"]["sightings"] = sightings._asdict()
@@ -99,7 +104,7 @@ class RowBuilder:
             "recovered_number": letter.occurrence_count,
         }
 
-    def describe_message(self, arrival: Arrival) -> dict[str, Any]:
+    def describe_message(self, arrival: Arrival, letter: Candidate | None) -> dict[str, Any]:
         message, name = arrival.message, self.connector.name
         worker_view = None
         try:
@@ -112,7 +117,10 @@ class RowBuilder:
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
         if parameters := get_parameters({"parameters": message.parameters}):
             metadata["parameters"] = parameters
-        failure, fingerprint = self.prepare_failure(message)
+        failure, fingerprint, hashed_texts = self.prepare_failure(message)
+        secrets = self.find_secrets(arrival, letter, json.dumps(metadata), worker_view) if hashed_texts else None
+        if secrets and any(secrets.hide(text) != text for text in hashed_texts):
+            fingerprint = self.compute_fingerprint(message, failure, secrets.hide)
 
         destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
@@ -167,8 +175,44 @@ class RowBuilder:
     def get_type(self, message: ImportedMessage) -> str:
         return self.excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"
 
-    def prepare_failure(self, message: ImportedMessage) -> tuple[Failure, Fingerprint]:
-        """Escape, truncate and fingerprint a failure, as the drainer does for our own exceptions."""
+    def find_secrets(
+        self, arrival: Arrival, letter: Candidate | None, metadata: str, worker_view: str | None
+    ) -> Secrets | None:
+        """Return the values that must not affect a fingerprint, or None if a quick look finds no sign of any."""
+        message = arrival.message
+        if letter and letter.digest != arrival.digest:  # The message may carry an edit.
+            return load_letter_secrets([letter.id])[letter.id]
+        body = message.body[: MAX_PAYLOAD_BYTES + 1]
+        text = worker_view or body.decode(errors="replace")
+        if text.startswith(("{", "[")) and not mentions_secret(text + metadata):
+            return None
+        payload = mask_payload(
+            body,
+            source=self.connector.name,
+            message_type=self.get_type(message),
+            metadata=metadata,
+            worker_view=worker_view,
+            parameters=get_parameters({"parameters": message.parameters}),
+        )
+        return Secrets(payload, mask_column(metadata))
+
+    def compute_fingerprint(
+        self, message: ImportedMessage, failure: Failure, hide: Callable[[str], str]
+    ) -> Fingerprint:
+        return compute_fingerprint(
+            failure.text,
+            cause=Cause.IMPORTED,
+            reason=message.failure_reason,
+            message_type=self.get_type(message),
+            custom_key=failure.detail.get(CUSTOM_KEY),
+            hide=hide,
+        )
+
+    def prepare_failure(self, message: ImportedMessage) -> tuple[Failure, Fingerprint, list[str]]:
+        """Escape, truncate and fingerprint a failure, as the drainer does for our own exceptions.
+
+        Also returns the texts on which the fingerprint depends. It is not valid if they quote a secret of the message.
+        """
         original, limits = message.failure or Failure(message=""), DEFAULT_LIMITS
         message_type = self.get_type(message)
         key = (message_type, original.message, original.trace, repr(original.detail), message.failure_reason)
@@ -179,21 +223,19 @@ class RowBuilder:
                 trace=excerpt_ends(mask_tokens(original.trace), limits.trace),
                 detail=to_json_safe(original.detail, detail_limit),
             )
-            custom_key = failure.detail.get(CUSTOM_KEY)
-            fingerprint = compute_fingerprint(
-                failure.text,
-                cause=Cause.IMPORTED,
-                reason=message.failure_reason,
-                message_type=message_type,
-                custom_key=custom_key,
-            )
-            self.errors[key] = failure, fingerprint
-        failure, fingerprint = self.errors[key]
+            hashed_texts: list[str] = []
+
+            def collect(text: str) -> str:
+                hashed_texts.append(text)
+                return text
+
+            self.errors[key] = failure, self.compute_fingerprint(message, failure, collect), hashed_texts
+        failure, fingerprint, hashed_texts = self.errors[key]
         subjects = tuple(
             Subject(excerpt(subject.type, limits.subject), excerpt(subject.id, limits.subject))
             for subject in original.subjects[: limits.subjects]
         )
-        return replace(failure, subjects=subjects) if subjects else failure, fingerprint
+        return replace(failure, subjects=subjects) if subjects else failure, fingerprint, hashed_texts
 
 
 def _update_sightings(arrival: Arrival, match: Match) -> Sightings | None:

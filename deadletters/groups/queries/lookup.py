@@ -9,6 +9,7 @@ from django.db.models.functions import Coalesce, Left, Now
 
 from deadletters.groups.queries import sources
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState, Note
+from deadletters.payloads.secrets import hide_secrets
 
 FingerprintKey = tuple[str, int]
 """A fingerprint and its version."""
@@ -66,7 +67,10 @@ def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
     letters = DeadLetter.objects.filter(pk__in=[letter_id])
     fields = ("dead_letter_id", "source_table", "message_type", "generation", "cause")
     row = letters.values(*fields, error=Left("error_text", MAX_ERROR_LENGTH)).first()
-    return DeadLetter(error_text=row["error"], **{name: row[name] for name in fields}) if row else None
+    if row is None:
+        return None
+    error = hide_secrets(row["dead_letter_id"], row["error"])
+    return DeadLetter(error_text=error, **{name: row[name] for name in fields})
 
 
 def count_new(since: datetime, cap: int, source: str | None = None) -> int:

@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, cast
 from uuid import UUID
 
 from django.db.models import Q
@@ -26,9 +27,10 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryStatus,
 )
-from deadletters.payloads.letters import with_contents
+from deadletters.payloads.letters import mask_letter, with_contents
 from queues.core.messages import as_uuid, stream_uuid
 from queues.core.sources import INBOX, PERSPECTIVES
+from queues.masking.quoted import Secrets
 from queues.models import StoredEvent
 
 MAX_OCCURRENCES = 50
@@ -49,7 +51,7 @@ class LetterRecords:
 
 
 def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
-    """Return a letter that can be passed to `mask_letter`.
+    """Return a letter that can be passed to `mask_letter`. Its `error_text` lacks its secrets, so never save it.
 
     With `lock`, the letter is locked until the transaction ends.
 
@@ -60,7 +62,15 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
     if lock:
         letters = letters.select_for_update()
-    return letters.get(pk=dead_letter_id)
+    letter: Any = letters.get(pk=dead_letter_id)
+    letter.masked_view = mask_letter(copy(letter))  # The copy keeps the original error.
+    letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
+    return cast(DeadLetter, letter)
+
+
+def get_secrets(letter: DeadLetter) -> Secrets:
+    """Return the values to hide in a letter's errors. This needs no query if `get_letter` has loaded it."""
+    return mask_letter(letter if hasattr(letter, "masked_view") else get_letter(letter.pk)).secrets
 
 
 def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int | None]:
@@ -90,7 +100,7 @@ def get_stream_name(letter: DeadLetter) -> str | None:
 def get_error_line(letter: DeadLetter, occurrence: int) -> str:
     """Return the masked error line of one of the letter's occurrences, or "" if there is none."""
     errors = letter.occurrences.filter(number=occurrence).values_list(Left("error_text", MAX_TEXT_LENGTH), flat=True)
-    return mask_error_line(errors.first() or "")
+    return mask_error_line(get_secrets(letter).hide(errors.first() or ""))
 
 
 def get_last_actor(letter: DeadLetter) -> str:
@@ -119,8 +129,13 @@ def get_records(letter: DeadLetter) -> LetterRecords:
 
 
 def get_occurrences(letter: DeadLetter) -> Sequence[Occurrence]:
-    """Return the letter's latest occurrences, newest first."""
-    return list(letter.occurrences.defer("failure_detail").order_by("-number")[:MAX_OCCURRENCES])
+    """Return the letter's latest occurrences, newest first, without the letter's secrets in their errors."""
+    secrets = get_secrets(letter)
+    occurrences = list(letter.occurrences.defer("failure_detail").order_by("-number")[:MAX_OCCURRENCES])
+    for each in occurrences:
+        each.error_text = each.error_text and secrets.hide(each.error_text)
+        each.last_reported_error = each.last_reported_error and secrets.hide(each.last_reported_error)
+    return occurrences
 
 
 def get_notes(**target: object) -> Sequence[Note]:

@@ -5,14 +5,14 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from uuid import UUID
 
-from django.db.models import Count, Func, IntegerField, Q, Window
+from django.db.models import Count, Window
 from django.utils.translation import gettext as _
 
 from deadletters.errors.error_lines import get_error_line
 from deadletters.letters.actions import TRIAGE_COLUMNS
 from deadletters.letters.search import get_current_entries
 from deadletters.models import DeadLetter, DeadLetterSubject
-from queues.masking.text import mask_text
+from deadletters.payloads.letters import mask_letter, read_letters
 
 LIST_FIELDS = (
     "dead_letter_id",
@@ -36,8 +36,7 @@ LIST_FIELDS = (
 """The columns that lists load. Payloads and full error texts are left out because they can be very large."""
 
 # Limits for masking the errors of letters that are not indexed yet.
-MAX_ERROR_BYTES = 64_000
-ERRORS_PER_QUERY = 100
+MAX_ERROR_LENGTH = 64_000
 MASKING_SECONDS = 1
 MASKING_SECONDS_PER_LETTER = 0.005
 
@@ -57,14 +56,11 @@ def load_error_lines(letters: Collection[DeadLetter]) -> None:
     lines = dict(get_current_entries().filter(pk__in=letter_ids).values_list("pk", "error_line"))
     stale_ids = [pk for pk in letter_ids if pk not in lines]
     deadline = time.monotonic() + MASKING_SECONDS + MASKING_SECONDS_PER_LETTER * len(stale_ids)
-    size = Func("error_text", function="octet_length", output_field=IntegerField())
-    errors = DeadLetter.objects.alias(size=size).filter(Q(size__lte=MAX_ERROR_BYTES) | Q(error_text=None))
-    for start in range(0, len(stale_ids), ERRORS_PER_QUERY):
-        for pk, error in errors.filter(pk__in=stale_ids[start : start + ERRORS_PER_QUERY]).values_list(
-            "pk", "error_text"
-        ):
-            if time.monotonic() < deadline:
-                lines[pk] = get_error_line(error and mask_text(error))
+    for pk, stale in read_letters(stale_ids, smallest_first=True):
+        if time.monotonic() >= deadline:
+            break
+        if isinstance(stale, DeadLetter) and len(stale.error_text or "") <= MAX_ERROR_LENGTH:
+            lines[pk] = get_error_line(mask_letter(stale).error)
     for letter in letters:
         letter.error_line = lines[letter.pk] if letter.pk in lines else _("The error has not been indexed yet.")
 

@@ -13,6 +13,7 @@ from django.utils.translation import gettext_lazy
 from deadletters.audit.descriptions import describe
 from deadletters.core.labels import get_label, get_reason_title
 from deadletters.errors.error_lines import mask_error_line
+from deadletters.letters.queries.detail import get_secrets
 from deadletters.models import (
     DeadLetter,
     GroupAlias,
@@ -22,6 +23,8 @@ from deadletters.models import (
     RecoveryOutcome,
     RecoveryRun,
 )
+from deadletters.payloads.secrets import load_message_secrets
+from queues.masking.quoted import Secrets
 from queues.models import DeliveryLogEntry
 
 PAGE_SIZE = 50
@@ -99,8 +102,10 @@ def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
         actions = actions.filter(at__lt=before)
 
     # Read more than a page of each kind: events that share a timestamp must stay on the same page.
-    events = [_build_attempt_event(entry) for entry in attempts.order_by("-logged_at", "-id")[:MAX_EVENTS]]
+    secrets = get_secrets(letter)
+    events = [_build_attempt_event(entry, secrets) for entry in attempts.order_by("-logged_at", "-id")[:MAX_EVENTS]]
     for occurrence in occurrences.order_by("-number")[: PAGE_SIZE + 1]:
+        occurrence.error_text = secrets.hide(occurrence.error_text or "")
         events += _build_occurrence_events(letter, occurrence, occurrence.run_id)
     for note in notes.order_by("-written_at", "-id")[:MAX_EVENTS]:
         events.append(Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author))
@@ -125,7 +130,10 @@ def for_message(message_id: UUID) -> Timeline:
     log = DeliveryLogEntry.objects.filter(message_id=message_id).defer("failure_detail")
     attempts = list(log.order_by("-logged_at", "-id")[: MAX_EVENTS + 1])
     actions = OperatorAction.objects.filter(message_id=message_id).order_by("-at", "-id")[:MAX_EVENTS]
-    events = [*map(_build_attempt_event, attempts[:MAX_EVENTS]), *_build_action_events(actions)]
+    sources = {entry.source for entry in attempts}
+    secrets = {source: load_message_secrets(source, [message_id])[message_id] for source in sources}
+    events = [_build_attempt_event(entry, secrets[entry.source]) for entry in attempts[:MAX_EVENTS]]
+    events += _build_action_events(actions)
     return Timeline(events=_collapse_attempts(_sort_events(events)), truncated=len(attempts) > MAX_EVENTS)
 
 
@@ -187,7 +195,7 @@ def _collapse_attempts(events: Iterable[Event]) -> list[Event]:
     return collapsed
 
 
-def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
+def _build_attempt_event(entry: DeliveryLogEntry, secrets: Secrets) -> Event:
     outcome = str(OUTCOME_LABELS.get(entry.outcome, entry.outcome))
     ended_at = entry.logged_at
     if entry.duration_ms is not None:
@@ -198,9 +206,8 @@ def _build_attempt_event(entry: DeliveryLogEntry) -> Event:
     parts = [outcome, attempt % {"attempt": entry.attempt, "recovery": entry.cycle - 1}]
     if entry.generation:
         parts.append(_("build %(build)s") % {"build": entry.generation})
-    return Event(
-        at=ended_at, kind=entry.outcome, title=" · ".join(parts), text=entry.failure_message or "", attempts=[entry]
-    )
+    error = secrets.hide(entry.failure_message or "")
+    return Event(at=ended_at, kind=entry.outcome, title=" · ".join(parts), text=error, attempts=[entry])
 
 
 def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id: UUID | None) -> Iterator[Event]:

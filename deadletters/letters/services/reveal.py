@@ -67,7 +67,8 @@ def _read_value(letter: DeadLetter, field: str) -> RevealedValue:
         return RevealedValue(field=f"the first {len(data):,} bytes", text=hexdump(data), is_bytes=True)
 
     if field == "error":
-        return RevealedValue(field="the error", text=excerpt_ends(letter.error_text or "", MAX_FIELD_LENGTH))
+        error = DeadLetter.objects.values_list("error_text", flat=True).get(pk=letter.pk)
+        return RevealedValue(field="the error", text=excerpt_ends(error or "", MAX_FIELD_LENGTH))
 
     kind, _colon, pointer = field.partition(":")
     if kind == "occurrence":

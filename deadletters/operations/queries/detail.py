@@ -9,8 +9,9 @@ from django.db.models import F
 
 from deadletters.models import DeadLetter
 from deadletters.operations.queries.messages import QueuedMessage, build_messages, with_state
-from deadletters.payloads.letters import PARAMETERS, mask_column, select_json, select_payload
+from deadletters.payloads.letters import PARAMETERS, mask_column, mask_detail, select_json, select_payload
 from deadletters.payloads.masked import mask_payload
+from deadletters.payloads.secrets import load_message_secrets
 from queues.core.sources import PERSPECTIVES
 from queues.masking.documents import MaskedJSON
 from queues.models import StoredEvent
@@ -21,8 +22,8 @@ from queues.store.controls import database_now
 class MessageDetail:
     """A queued message with its body and last error.
 
-    `error` is not masked. `payload` is None if a perspective message refers to an event that is missing from the event
-    store.
+    `error` must still be masked. `payload` is None if a perspective message refers to an event that is missing from
+    the event store.
     """
 
     message: QueuedMessage
@@ -54,10 +55,11 @@ def get_message(source: str, message_id: UUID) -> MessageDetail:
         "metadata": metadata,
         "parameters": parameters,
     }
+    secrets = load_message_secrets(source, [message_id] if row.full_error or row.detail_start else [])[message_id]
     return MessageDetail(
         message=message,
-        error=row.full_error,
-        failure_detail=mask_column(row.detail_start),
+        error=secrets.hide(row.full_error),
+        failure_detail=mask_detail(row.detail_start, secrets),
         message_type=message_type,
         payload=None if payload is None else mask_payload(payload, **context),
         metadata=mask_column(metadata),

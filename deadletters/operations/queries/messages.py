@@ -12,6 +12,7 @@ from django.db.models.functions import Concat, Left
 from deadletters.core.digests import get_digest
 from deadletters.filters import CursorPage, MessageFilter, NumberedCursor
 from deadletters.operations.queries import pauses
+from deadletters.payloads.secrets import load_message_secrets
 from queues import stats
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -228,8 +229,10 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
         destinations = Destination.objects.filter(name__in=lanes).exclude(state=CircuitState.CLOSED)
         unreachable = set(destinations.values_list("name", flat=True))
 
+    secrets = load_message_secrets(source, [row.pk for row in rows if row.error_line])
     messages = []
     for row in rows:
+        error = secrets[row.pk].hide(row.error_line)
         name = row.perspective_name if source == PERSPECTIVES else row.message_type
         lane = getattr(row, lane_field)
         limits = conf().get_retry_limits(source, get_handler(source, name), row.max_attempts, row.max_delays)
@@ -256,8 +259,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 max_attempts=limits.max_attempts,
                 delays=row.delays,
                 max_delays=limits.max_delays,
-                error_line=row.error_line
-                and mask_and_truncate(row.error_line.strip(), MAX_ERROR_LENGTH).partition("\n")[0],
+                error_line=error and mask_and_truncate(error.strip(), MAX_ERROR_LENGTH).partition("\n")[0],
                 delay_reason=last_outcomes.get(
                     row.pk, "" if row.attempts else "released" if row.error_line else "sent"
                 ),

@@ -1,0 +1,114 @@
+"""Load the `Secrets` that must be hidden in the errors of stored letters and queued messages.
+
+This decodes payloads. Lists of letters use the error lines of the search index instead.
+"""
+
+import math
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any
+from uuid import UUID
+
+from django.db.models import F, Q, QuerySet
+
+from deadletters.models import DeadLetter
+from deadletters.payloads.letters import (
+    LETTERS_PER_QUERY,
+    MAX_JSON_LENGTH,
+    PARAMETERS,
+    mask_column,
+    mask_letter,
+    read_letters,
+    select_json,
+    select_payload,
+)
+from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
+from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent
+
+PAGE_SECONDS = 2
+_SMALL_LENGTH = 32_000
+_MODELS: dict[str, Any] = {INBOX: InboxMessage, OUTBOX: OutboxMessage, PERSPECTIVES: PerspectiveEvent}
+
+
+def load_letter_secrets(letter_ids: Collection[UUID], seconds: float = math.inf) -> dict[UUID, Secrets]:
+    """Return the secrets of each letter. Those that could not be read within `seconds` hide the whole error."""
+    deadline = time.monotonic() + seconds
+    secrets = dict.fromkeys(letter_ids, UNKNOWN_SECRETS)
+    for letter_id, letter in read_letters(list(secrets), smallest_first=True):
+        if not isinstance(letter, Exception):
+            secrets[letter_id] = mask_letter(letter).secrets
+        if time.monotonic() >= deadline:
+            break
+    return secrets
+
+
+def hide_secrets(letter_id: UUID, error: str) -> str:
+    """Hide the secrets of one letter in any of its errors."""
+    return error and load_letter_secrets([letter_id])[letter_id].hide(error)
+
+
+class LazySecrets:
+    """Like `hide_secrets`, for a loop over letters that may not need their secrets. It reads ahead to save queries."""
+
+    def __init__(self, letter_ids: Sequence[UUID]) -> None:
+        self._letter_ids = letter_ids
+        self._loaded: dict[UUID, Secrets] = {}
+
+    def hide(self, letter_id: UUID, error: str) -> str:
+        if letter_id not in self._loaded:
+            upcoming = self._letter_ids[self._letter_ids.index(letter_id) :][:LETTERS_PER_QUERY]
+            self._loaded = load_letter_secrets(upcoming, PAGE_SECONDS)
+        secrets = self._loaded[letter_id]
+        return hide_secrets(letter_id, error) if secrets is UNKNOWN_SECRETS else secrets.hide(error)
+
+
+def load_message_secrets(
+    source: str, message_ids: Collection[UUID], seconds: float = PAGE_SECONDS
+) -> defaultdict[UUID, Secrets]:
+    """Like `load_letter_secrets`, for messages that are queued or dead-lettered. Any other message has no secrets."""
+    deadline = time.monotonic() + seconds
+    secrets: defaultdict[UUID, Secrets] = defaultdict(Secrets)
+    if not message_ids or source not in _MODELS:
+        return secrets
+    rows = _MODELS[source].objects.filter(pk__in=message_ids)
+    queued = rows.values_list("pk", "event_id" if source == PERSPECTIVES else "pk", "dead_letter_id")
+    body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
+    by_body = {}
+    for body_id, found in _read_bodies(source, body_ids.values()):
+        by_body[body_id] = found
+        if time.monotonic() >= deadline:
+            break
+    else:
+        by_body = dict.fromkeys(body_ids.values(), Secrets()) | by_body  # An event can be missing.
+    secrets.update({pk: by_body.get(body_id, UNKNOWN_SECRETS) for pk, body_id in body_ids.items()})
+
+    # A recovered message may carry an edit, so its letter is read instead.
+    letter_ids = {pk: letter_id for pk, _body_id, letter_id in queued if letter_id}
+    if gone := set(message_ids) - body_ids.keys() - letter_ids.keys():
+        letters = DeadLetter.objects.filter(Q(source_id__in=gone) | Q(original_id__in=gone), source_table=source)
+        for letter_id, *ids in letters.values_list("pk", "source_id", "original_id"):
+            letter_ids |= dict.fromkeys(gone.intersection(ids), letter_id)
+    by_letter = load_letter_secrets(letter_ids.values(), deadline - time.monotonic())
+    secrets.update({pk: by_letter[letter_id] for pk, letter_id in letter_ids.items()})
+    return secrets
+
+
+def _read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUID, Secrets]]:
+    """Read the small bodies with one query, and each large one with another."""
+    model, type_field = (StoredEvent, "event_type") if source == PERSPECTIVES else (_MODELS[source], "message_type")
+
+    def select(ids: Collection[UUID], length: int) -> QuerySet[Any, Any]:
+        payload = select_payload(F("event_data"), length + 1)
+        metadata = select_json(F("metadata"), min(length, MAX_JSON_LENGTH) + 1)
+        return model.objects.filter(pk__in=ids).values_list("pk", type_field, PARAMETERS, payload, metadata)
+
+    for row in select(body_ids, _SMALL_LENGTH):
+        is_large = any(len(part or "") > _SMALL_LENGTH for part in row[-2:])
+        for pk, message_type, parameters, data, metadata in select(row[:1], MAX_PAYLOAD_BYTES) if is_large else [row]:
+            payload = mask_payload(
+                data or b"", source=source, message_type=message_type, metadata=metadata, parameters=parameters
+            )
+            yield pk, Secrets(payload, mask_column(metadata))
