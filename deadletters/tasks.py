@@ -15,7 +15,6 @@ from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.core.wakeups import APPLY_CHANGES, DISPATCHER, SCHEDULER
-from deadletters.errors.fingerprints import SQL_VERSION
 from deadletters.groups import refingerprint, rollup
 from deadletters.letters import search
 from deadletters.letters.services import retention
@@ -31,6 +30,7 @@ from deadletters.models import (
     SourceWorker,
     SubjectDelta,
 )
+from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from deadletters.subjects import scan
@@ -97,7 +97,8 @@ def _list_imports() -> list[periodic.Work]:
 def _has_ungrouped() -> Q:
     return (
         Q(Exists(GroupDelta.objects.all()))
-        | Q(Exists(DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)))
+        | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
+        | Q(Exists(refingerprint.select_unchecked()))
         | Q(Exists(SubjectDelta.objects.all()))
         | Q(Exists(FailureGroup.objects.filter(title="")))
     )

@@ -1,11 +1,13 @@
 """The conditions of alert rules. Each function returns what currently matches a rule, whether or not it is new.
 
-A rule that has a source considers only the letters, runs and workers of that source.
+A rule that has a source considers only the letters, runs and workers of that source. One that has a message type
+considers only the letters of such types, whichever groups and runs they are in.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Any
 from urllib.parse import urlencode
 
 from django.db.models import (
@@ -25,7 +27,9 @@ from django.urls import reverse
 from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.workers import has_workers, summarize_workers
-from deadletters.groups.queries import counts, sources
+from deadletters.errors.fingerprints import VERSION
+from deadletters.groups.queries import group_types, sources
+from deadletters.groups.queries.group_types import GroupType
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.letters.descriptions import described
 from deadletters.letters.queries.sources import get_filter_value
@@ -52,6 +56,7 @@ from queues.masking.text import mask_text
 from queues.models import ServiceInstance
 
 MAX_FINDINGS = 1_000
+MAX_NAMES = 3
 MAX_CHANGES = 10_000
 """The number of a source's new or regressed groups that are compared with a rule's other settings."""
 EVENT_WINDOW = timedelta(hours=24)
@@ -75,7 +80,7 @@ class Finding:
 
 
 def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    """With a source, a group is new when that source first fails in it, even if other sources already have."""
+    """A group is new when the rule's source or type first fails in it, even if others already have."""
     since = _get_window_start(rule, now)
     if rule.source:
         is_new = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).new)
@@ -84,7 +89,16 @@ def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         counted = FingerprintSource.objects.filter(fingerprint=OuterRef("fingerprint"), version=OuterRef("version"))
         has_failed = Exists(GroupFingerprint.objects.filter(Exists(counted), group=OuterRef("pk")))
         is_new = Q(has_failed, state=GroupState.NEW, state_at__gte=since)
-    return _describe_groups(rule, _get_groups(rule, now).filter(is_new), "New error")
+    is_candidate = is_new | Q(last_seen_at__gte=since) if rule.message_type else is_new
+    for group, types in _list_types(rule, _get_groups(rule, now).filter(is_candidate).annotate(is_new=is_new)):
+        first_seen_at = min(each.first_seen_at for each in types)
+        if group.upgraded_at:  # A part of an upgraded group is not new, unless to a source or type.
+            is_newcomer = (rule.source and group.is_new) or not group.message_type.startswith(rule.message_type)
+            is_first = is_newcomer and first_seen_at >= max(since, group.upgraded_at)
+        else:
+            is_first = group.is_new or first_seen_at >= since
+        if is_first:
+            yield _describe_group(rule, group, types, "New error")
 
 
 def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -93,8 +107,10 @@ def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         has_regressed = Q(pk__in=sources.get_changes(rule.source, since, limit=MAX_CHANGES).regressed)
     else:
         has_regressed = Q(state=GroupState.REGRESSED, state_at__gte=since)
-    groups = _get_groups(rule, now).filter(has_regressed)
-    return _describe_groups(rule, groups, "Regression", lambda group: f"{group.pk}:{group.state_at.timestamp()}")
+    for group, types in _list_types(rule, _get_groups(rule, now).filter(has_regressed)):
+        if failing := _keep_failing(group, types, group.regressed_after or group.state_at):
+            finding = _describe_group(rule, group, failing, "Regression")
+            yield replace(finding, key=f"{group.pk}:{group.state_at.timestamp()}")
 
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -108,7 +124,9 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     count = Subquery(recent.values("error_fingerprint").annotate(count=Count("*")).values("count"))
     totals = GroupFingerprint.objects.filter(group__in=groups).values("group").alias(total=Sum(count))
     spiking = groups.filter(pk__in=totals.filter(total__gte=rule.threshold))
-    return _describe_groups(rule, spiking, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
+    for group, types in _list_types(rule, spiking):
+        if failing := _keep_failing(group, types, since):
+            yield _describe_group(rule, group, failing, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
 
 
 def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -123,8 +141,8 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     )
     # Only the index by fingerprint fits this range and ordering. With an equality or with Exists, the planner may
     # read the letters of all groups for each group.
-    failed_at = Subquery(old.order_by("error_fingerprint").values("dead_lettered_at")[:1])
-    fingerprints = GroupFingerprint.objects.filter(group=OuterRef("pk")).alias(failed_at=failed_at)
+    old_type = Subquery(old.order_by("error_fingerprint").values("message_type")[:1])
+    fingerprints = GroupFingerprint.objects.filter(group=OuterRef("pk")).annotate(old_type=old_type)
     groups = _get_groups(rule, now).filter(open_letters__gt=0, first_seen_at__lt=cutoff)
     if rule.source:
         # Without this, the scan would read every old letter of a group that has none from the source.
@@ -132,8 +150,10 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
             source_table=rule.source, recovery_status=RecoveryStatus.PENDING, n__gt=0
         )
         fingerprints = fingerprints.filter(fingerprint__in=open_counts.values("fingerprint"))
-    groups = groups.filter(Exists(fingerprints.filter(failed_at__isnull=False)))
-    return _describe_groups(rule, groups, f"Open for more than {rule.minutes:,} min")
+    groups = groups.annotate(old_type=Subquery(fingerprints.filter(old_type__isnull=False).values("old_type")[:1]))
+    for group, types in _list_types(rule, groups.filter(Q(old_type__isnull=False))):
+        waiting = [each for each in types if each.name == group.old_type]
+        yield _describe_group(rule, group, waiting or types, f"Open for more than {rule.minutes:,} min")
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -146,6 +166,10 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
+        letters = _get_letters(rule).filter(pk__in=run.items.values("dead_letter_id"))
+        names = letters.values_list("message_type", flat=True)[:1]
+        if rule.message_type and not any(_matches_type(rule, name) for name in names):
+            continue
         yield Finding(
             key=str(run.pk),
             summary="A recovery run has stopped",
@@ -222,7 +246,8 @@ def add_source(path: str, rule: AlertRule) -> str:
 
 
 def _get_letters(rule: AlertRule) -> QuerySet[DeadLetter]:
-    return DeadLetter.objects.filter(source_table=rule.source) if rule.source else DeadLetter.objects.all()
+    letters = group_types.select_letters(rule.source)
+    return letters.filter(type_key__startswith=rule.message_type) if rule.message_type else letters
 
 
 def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
@@ -230,31 +255,41 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
 
 
 def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
-    """Return the groups that a rule may report. Failed notifications are excluded, because they would cause a loop."""
-    return (
-        FailureGroup.objects.filter(message_type__startswith=rule.message_type)
-        .filter(~IsFullyMuted(now, rule.source))
-        .exclude(message_type=ALERT_MESSAGE_TYPE)
-        .exclude(title="")
-        .order_by("-last_seen_at")
-    )
+    """Return the groups that a rule may report."""
+    groups = FailureGroup.objects.filter(~IsFullyMuted(now, rule.source)).exclude(title="").order_by("-last_seen_at")
+    if FailureGroup.objects.filter(upgraded_at__isnull=False).exists():
+        # These may turn out to be parts of upgraded groups.
+        unchecked = GroupFingerprint.objects.filter(version=VERSION, site=None)
+        groups = groups.exclude(pk__in=unchecked.values("group"), upgraded_at=None)
+    return groups.filter(group_types.has_any(_get_letters(rule))) if rule.message_type else groups
 
 
-def _describe_groups(
-    rule: AlertRule, matching: QuerySet[FailureGroup], label: str, get_key: Callable[[FailureGroup], str] | None = None
-) -> Iterator[Finding]:
-    # A rule must not find out how a masked type continues.
-    groups = [
-        described(group)
-        for group in matching[:MAX_FINDINGS]
-        if mask_text(group.message_type).startswith(rule.message_type)
-    ]
-    letter_counts = counts.count_by_group([group.pk for group in groups])
+def _matches_type(rule: AlertRule, name: str) -> bool:
+    # Failed notifications would cause a loop, and a rule must not find out how a masked type continues.
+    return name != ALERT_MESSAGE_TYPE and mask_text(name).startswith(rule.message_type)
+
+
+def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[tuple[Any, list[GroupType]]]:
+    """Yield the groups that have letters of the rule's source and type, with those types."""
+    groups = list(matching[:MAX_FINDINGS])
+    types = group_types.list_types([group.pk for group in groups], prefix=rule.message_type, source=rule.source)
     for group in groups:
-        yield Finding(
-            key=get_key(group) if get_key else str(group.pk),
-            summary=f"{label}: {group.title} in {group.message_type}",
-            detail=group.sample_message,
-            path=add_source(group.get_absolute_url(), rule),
-            sources=list(letter_counts[group.pk].by_source),
-        )
+        if matching_types := [each for each in types[group.pk] if _matches_type(rule, each.name)]:
+            yield group, matching_types
+
+
+def _keep_failing(group: FailureGroup, types: Sequence[GroupType], since: datetime) -> list[GroupType]:
+    """Return the types that have failed since a time. Failures from before an upgrade are not reported again."""
+    return [each for each in types if each.last_seen_at >= max(since, group.upgraded_at or since)]
+
+
+def _describe_group(rule: AlertRule, group: FailureGroup, types: Sequence[GroupType], label: str) -> Finding:
+    names = list(dict.fromkeys(each.name for each in types))
+    listed = ", ".join(map(mask_text, names[:MAX_NAMES])) + (" and other types" if names[MAX_NAMES:] else "")
+    return Finding(
+        key=str(group.pk),
+        summary=f"{label}: {described(group).title} in {listed}",
+        detail=group.sample_message,
+        path=add_source(group.get_absolute_url(), rule),
+        sources=sorted({each.source for each in types}),
+    )

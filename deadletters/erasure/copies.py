@@ -116,6 +116,7 @@ class Copies:
         return count
 
     def erase_notes(self, notes: QuerySet[Note]) -> int:
+        regrouping.lock_grouping()  # A split may be copying the notes of a group.
         held_links = DeadLetterSubject.objects.filter(IS_PROTECTED, subject_key=OuterRef("subject_key"))
         notes = (
             notes.exclude(IS_PROTECTED)

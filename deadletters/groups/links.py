@@ -12,7 +12,7 @@ from deadletters.core import links
 from deadletters.core.labels import display_name, source_label
 from deadletters.errors.error_lines import get_error_line
 from deadletters.errors.tracebacks import PartKind, split_traceback
-from deadletters.groups.queries import sources
+from deadletters.groups.queries import group_types, sources
 from deadletters.models import DeadLetter, FailureGroup, Generation, GroupHour
 from queues.conf import UNVERSIONED
 from queues.masking.text import mask_and_truncate
@@ -26,7 +26,10 @@ EXCERPT_LENGTHS = (3_000, 2_400, 1_800, 1_200, 600, 300, 60)
 
 def list_comparisons(group: FailureGroup, source_tables: list[str]) -> list[dict[str, Any]]:
     """Return the "source", first "build", "previous" build and "url" for each source that has a link."""
-    candidates = [(source, links.get_templates(source, group.message_type)) for source in source_tables]
+    latest_types = {each.source: each.name for each in reversed(group_types.list_types([group.pk])[group.pk])}
+    candidates = [
+        (source, links.get_templates(source, latest_types.get(source, group.message_type))) for source in source_tables
+    ]
     comparisons = []
     for source, templates in [candidate for candidate in candidates if "compare" in candidate[1]][:MAX_SOURCES]:
         if not (first := _find_first_build(group, source)):

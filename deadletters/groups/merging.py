@@ -76,7 +76,8 @@ def merge_groups(
     _authorize_decisions(user, groups.values())
     if row_versions and any(row_versions.get(pk) not in (None, group.row_version) for pk, group in groups.items()):
         raise StaleChange
-    if GroupFingerprint.objects.filter(group__in=group_ids).count() > MAX_FINGERPRINTS:
+    # The fingerprints of release 0.1.0 stay with their groups, but have no letters.
+    if GroupFingerprint.objects.filter(group__in=group_ids).exclude(version=3).count() > MAX_FINGERPRINTS:
         message = _("A group can have at most %(limit)s fingerprints.") % {"limit": MAX_FINGERPRINTS}
         raise ValidationError(message, code="too_many_fingerprints")
 
@@ -172,7 +173,8 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     if group.state == GroupState.FIXED:
         _authorize_build_retry(user, group)
     group.muted_until, group.muted_until_generation = combined.muted_until, combined.muted_until_generation
-    group.muted_at = combined.muted_at
+    group.muted_at, group.held_with = combined.muted_at, []
+    group.upgraded_at = group.upgraded_at or combined.upgraded_at  # The snapshot may be from before an upgrade.
     group.held_sources, group.muted_sources = combined.held_sources, combined.muted_sources
     regrouping.save_regrouped(group)
     regrouping.save_regrouped(combined)

@@ -1,40 +1,47 @@
-"""Replace the version 1 fingerprints of letters that were moved by SQL with the current version.
+"""Replace outdated fingerprints, and find the predecessors of new ones, so that no letter escapes its group's triage.
 
-This normally happens before the letters have a group. If they have one, no triage is lost: the group adopts the
-first new fingerprint, and every other group that receives its letters inherits its notes, holds and links.
+A fingerprint is outdated if SQL or an earlier release computed it. No policy recovers a letter while it waits for
+either step; see `awaits_group` in `sql/policies.sql`.
 """
 
 import time
 from collections import defaultdict
-from collections.abc import Sequence
-from copy import copy
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from typing import Any
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from django.db import transaction
-from django.db.models import F, Q, QuerySet
+from django.db.models import Exists, F, OuterRef, Q, QuerySet, Subquery
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
+from django.utils import timezone
 
-from deadletters.errors.fingerprints import CUSTOM_KEY, SQL_VERSION, compute_fingerprint
-from deadletters.groups import regrouping, rollup
-from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
+from deadletters.audit.log import Actor
+from deadletters.errors.fingerprints import CUSTOM_KEY, SQL_VERSION, VERSION, Fingerprint, compute_fingerprint
+from deadletters.errors.previous import list_previous_values
+from deadletters.groups import inheritance, regrouping, rollup, shared_holds
+from deadletters.groups.queries.lookup import FingerprintKey
+from deadletters.groups.queries.mutes import HasMute
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
-    GroupAlias,
+    FingerprintSource,
     GroupDelta,
     GroupFingerprint,
     Occurrence,
     RecoveryStatus,
 )
+from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT
 from deadletters.payloads.secrets import LazySecrets
-from deadletters.policies import apply
 from deadletters.policies.decisions import apply_policies
 from deadletters.subjects import holds
 
 BATCH_SIZE = 200
+UPGRADE_PERIOD = timedelta(days=30)
+"""How long another failing line counts as a part of an upgraded group. New clients report some lines differently."""
 
 
 def update_groups() -> None:
@@ -42,6 +49,8 @@ def update_groups() -> None:
     try:
         refingerprint()
     finally:
+        rollup.roll_up(min_version=SQL_VERSION + 1)
+    if check_new_fingerprints() and GroupDelta.objects.exists():
         rollup.roll_up(min_version=SQL_VERSION + 1)
 
 
@@ -51,131 +60,176 @@ def has_ungrouped_letters() -> bool:
     return GroupDelta.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).exists() or unchecked.exists()
 
 
-def refingerprint(limit: int = 5_000, seconds: float = 15) -> int:
+def refingerprint(limit: int = 50_000, seconds: float = 15) -> int:
     """Process about `limit` letters in batches and return the number updated. Locked letters wait for the next call.
 
     No further letter is started after `seconds`, because masking a hostile error is slow.
     """
     deadline = time.monotonic() + seconds
-    pending: QuerySet[Any] = (
-        DeadLetter.objects.filter(error_fingerprint_version=SQL_VERSION, fingerprint_checked_at=None)
-        .annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}"))
-        .only("error_text", "error_fingerprint", "message_type", "cause", "failure_reason", "occurrence_count")
-        .order_by("pk")
-    )
+    outdated = _select_errors().filter(HAS_OUTDATED_FINGERPRINT)
+    outdated = outdated.order_by("error_fingerprint_version", "error_fingerprint")
+    if not outdated.exists():
+        return 0
     updated = 0
-    remaining = pending
-    for _ in range(0, limit, BATCH_SIZE):
-        letters = list(remaining[:BATCH_SIZE])
-        if not letters:
-            break
-        moves: defaultdict[tuple[Any, FingerprintKey], list[DeadLetter]] = defaultdict(list)
-        secrets = LazySecrets([letter.pk for letter in letters])
-        for letter in letters:
-            fingerprint = compute_fingerprint(
-                letter.error_text,
-                cause=letter.cause or "",
-                reason=letter.failure_reason,
-                message_type=letter.message_type,
-                custom_key=letter.custom_key,
-                hide=partial(secrets.hide, letter.pk),
-            )
-            moves[letter.error_fingerprint, (fingerprint.value, fingerprint.version)].append(letter)
-            if time.monotonic() >= deadline:
-                break
-        updated += sum(_move_letters(batch, old_value, new_key) for (old_value, new_key), batch in moves.items())
-        if time.monotonic() >= deadline:
-            break
-        remaining = pending.filter(pk__gt=letters[-1].pk)
+    skipped: set[UUID] = set()
+    # Samples come first, so that a group's URL stays with the error that its page has shown.
+    for pending in (outdated.filter(pk__in=FailureGroup.objects.values("sample_letter_id")), outdated):
+        while updated + len(skipped) < limit and (letters := list(pending.exclude(pk__in=skipped)[:BATCH_SIZE])):
+            moves: defaultdict[tuple[Any, str], list[DeadLetter]] = defaultdict(list)
+            fingerprints = {}
+            for letter, fingerprint in _compute_fingerprints(letters, deadline):
+                moves[(letter.error_fingerprint, letter.error_fingerprint_version), fingerprint.value].append(letter)
+                fingerprints[fingerprint.value] = fingerprint
+            for (old_key, value), batch in moves.items():
+                moved = _move_letters(batch, old_key, fingerprints[value])
+                skipped |= {letter.pk for letter in batch}.difference(moved)
+                updated += len(moved)
+                if time.monotonic() >= deadline:
+                    return updated
     return updated
 
 
-@transaction.atomic
-def _move_letters(letters: Sequence[DeadLetter], old_value: str, new_key: FingerprintKey) -> int:
-    """Move letters from one version 1 fingerprint to a new fingerprint, and return the number moved."""
-    regrouping.lock_grouping()
-    old_key = (old_value, SQL_VERSION)
-    source = _lock_group(old_key)
-    target = _prepare_target(source, old_key, new_key, letters[0].pk) if source else None
+def select_unchecked() -> QuerySet[Any]:
+    """Return the ID of a letter for each fingerprint that `check_new_fingerprints` has yet to see."""
+    letters = DeadLetter.objects.filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=VERSION)
+    rows = GroupFingerprint.objects.filter(version=VERSION, site=None)
+    newest = Subquery(letters.order_by("-dead_lettered_at", "-pk").values("pk")[:1])
+    return rows.annotate(letter_id=newest).filter(letter_id__isnull=False).values_list("letter_id", flat=True)
 
-    # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
-    unchanged = Q()
-    for letter in letters:
-        unchanged |= Q(pk=letter.pk, occurrence_count=letter.occurrence_count)
-    old_letters = DeadLetter.objects.filter(error_fingerprint=old_value, error_fingerprint_version=SQL_VERSION)
-    letter_ids = list(old_letters.filter(unchanged).select_for_update(skip_locked=True).values_list("pk", flat=True))
-    values = {"error_fingerprint": new_key[0], "error_fingerprint_version": new_key[1]}
-    DeadLetter.objects.filter(pk__in=letter_ids).update(**values, fingerprint_checked_at=Now())
-    Occurrence.objects.filter(dead_letter__in=letter_ids, number=F("dead_letter__occurrence_count")).update(**values)
 
-    if source and target:
-        regrouping.transfer_letter_holds(DeadLetter.objects.filter(pk__in=letter_ids, held_by_group=source.pk), target)
-        if not old_letters.exists() and not holds.protects_occurrences(old_value):
-            _remove_fingerprint(source, old_key, successor=target)
-        if target.held_at:
-            apply.enqueue_group_update(target.pk)
-
-    # The policies have waited for the letters' group. A letter that was inserted without a schedule does not get one.
-    waiting = DeadLetter.objects.filter(pk__in=letter_ids)
-    held_groups = FailureGroup.objects.filter(held_at__isnull=False)
-    if not held_groups.filter(fingerprints__fingerprint=new_key[0], fingerprints__version=new_key[1]).exists():
-        waiting = waiting.exclude(next_recovery_at=None)
-    apply_policies(list(waiting.values_list("pk", flat=True)), reschedule=False)
+def check_new_fingerprints(seconds: float = 5) -> int:
+    """Give new groups the triage of their predecessors, and return the number of fingerprints that were waiting."""
+    deadline = time.monotonic() + seconds
+    letter_ids = list(select_unchecked()[: 5 * BATCH_SIZE])
+    upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
+    backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)
+    if not letter_ids or backlog.exists():  # Any of those letters may lead to a predecessor.
+        return 0
+    letters = _select_errors().filter(pk__in=letter_ids, error_fingerprint_version=VERSION)
+    for letter, fingerprint in _compute_fingerprints(list(letters.order_by("dead_lettered_at")), deadline):
+        # The stored value differs if the masking rules have changed.
+        _check_fingerprint(letter, replace(fingerprint, value=letter.error_fingerprint))
     return len(letter_ids)
 
 
-def _lock_group(key: FingerprintKey) -> FailureGroup | None:
-    groups = FailureGroup.objects.select_for_update(of=["self"])
-    return groups.filter(fingerprints__fingerprint=key[0], fingerprints__version=key[1]).first()
+def _select_errors() -> QuerySet[Any]:
+    return DeadLetter.objects.annotate(custom_key=KT(f"failure_detail__detail__{CUSTOM_KEY}")).only(
+        "error_text", "error_fingerprint", "error_fingerprint_version", "message_type", "cause", "failure_reason",
+        "occurrence_count", "source_table", "dead_lettered_at",
+    )  # fmt: skip
 
 
-def _prepare_target(
-    source: FailureGroup, old_key: FingerprintKey, new_key: FingerprintKey, sample_id: UUID
-) -> FailureGroup:
-    """Return the locked group for `new_key`, with the notes, holds and links of `source`."""
-    target = _lock_group(new_key)
-    if target is None:
-        merges = source.aliases.filter(snapshot__isnull=False)
-        if merges.exists() and source.fingerprints.count() < MAX_FINGERPRINTS:
-            # A user put these letters together, so they stay together, and the merge can still be undone.
-            target = source
-            for alias in merges:
-                if alias.snapshot and list(old_key) in alias.snapshot["fingerprints"]:
-                    alias.snapshot["fingerprints"].append(new_key)
-                    alias.save()
-        else:
-            target = source
-            sample = DeadLetter.objects.only("message_type", "dead_lettered_at").get(pk=sample_id)
-            if source.fingerprints.exclude(version=SQL_VERSION).exists():
-                target = copy(source)
-                target.group_id = uuid4()
-                target.first_seen_at = target.last_seen_at = sample.dead_lettered_at
-            target.sample_letter_id = sample_id
-            target.message_type = sample.message_type
-            target.save()
-            rollup.describe_group(target)
-        GroupFingerprint.objects.create(fingerprint=new_key[0], version=new_key[1], group=target)
-
-    if target != source:
-        regrouping.inherit_triage(source, target)
-        regrouping.save_regrouped(target)
-        regrouping.copy_legal_holds(source, target)
-        for note in source.notes.values("text", "author", "written_at"):
-            if not target.notes.filter(**note).exists():
-                target.notes.create(**note)
-    return target
+def _compute_fingerprints(letters: Sequence[Any], deadline: float) -> Iterator[tuple[Any, Fingerprint]]:
+    secrets = LazySecrets([letter.pk for letter in letters])
+    for letter in letters:
+        fingerprint = compute_fingerprint(
+            letter.error_text,
+            cause=letter.cause or "",
+            reason=letter.failure_reason,
+            message_type=letter.message_type,
+            custom_key=letter.custom_key,
+            hide=partial(secrets.hide, letter.pk),
+        )
+        yield letter, fingerprint
+        if time.monotonic() >= deadline:
+            return
 
 
-def _remove_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: FailureGroup) -> None:
-    """Detach an unused version 1 fingerprint, so that unrelated errors which share it do not enter the group.
+@transaction.atomic
+def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> list[UUID]:
+    """Move letters from one outdated fingerprint to a new one, and return the IDs of those that were moved."""
+    regrouping.lock_grouping()
+    source = inheritance.lock_group(old_key)
+    target = inheritance.inherit(source, old_key, new, letters[0]) if source else None
 
-    A group that has no other fingerprint is replaced by an alias of `successor`.
+    # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
+    counts = {letter.pk: letter.occurrence_count for letter in letters}
+    old_letters = DeadLetter.objects.filter(error_fingerprint=old_key[0], error_fingerprint_version=old_key[1])
+    locked = old_letters.filter(pk__in=counts).select_for_update(skip_locked=True)
+    letter_ids = [pk for pk, count in locked.values_list("pk", "occurrence_count") if count == counts[pk]]
+    moved = DeadLetter.objects.filter(pk__in=letter_ids)
+    values = {"error_fingerprint": new.value, "error_fingerprint_version": new.version}
+    moved.update(**values, fingerprint_checked_at=Now())
+    Occurrence.objects.filter(dead_letter__in=letter_ids, number=F("dead_letter__occurrence_count")).update(**values)
+
+    if source and target:
+        _copy_source_history(letters, old_key, new)
+        if target.held_at and target != source:
+            regrouping.transfer_letter_holds(moved.filter(held_by_group=source.pk), target)
+        if not old_letters.order_by("-dead_lettered_at").values("pk")[:1]:  # Unordered, this can scan the table.
+            _retire_fingerprint(source, old_key, successor=target)
+
+    # The policies have waited for the letters' group. A letter that was inserted without a schedule does not get one.
+    if not GroupFingerprint.objects.filter(pk=(new.value, new.version), group__held_at__isnull=False).exists():
+        moved = moved.exclude(next_recovery_at=None)
+    apply_policies(list(moved.values_list("pk", flat=True)), reschedule=False)
+    return letter_ids
+
+
+def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> None:
+    """Keep the error from looking new to the sources of these letters."""
+    failed_at = {letter.source_table: letter.dead_lettered_at for letter in letters}
+    for old in FingerprintSource.objects.filter(source_table__in=failed_at, fingerprint=old_key[0], version=old_key[1]):
+        key = {"source_table": old.source_table, "fingerprint": new.value, "version": new.version}
+        seen = dict.fromkeys(("first_seen_at", "last_seen_at"), failed_at[old.source_table])
+        FingerprintSource.objects.get_or_create(**key, defaults=seen)
+        FingerprintSource.objects.filter(**key, created_at__gt=old.created_at).update(created_at=old.created_at)
+
+
+def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: FailureGroup) -> None:
+    """Replace a group whose letters have all joined other groups with an alias of `successor`.
+
+    A version 1 fingerprint is detached, so that unrelated errors which share it do not enter the group. The others
+    stay, for earlier failures, runs, archives and links.
     """
-    group.fingerprints.filter(pk=key).delete()
-    if group.fingerprints.exists():
+    if key[1] == SQL_VERSION:
+        if holds.protects_occurrences(key[0]):
+            return
+        group.fingerprints.filter(pk=key).delete()
+    if group.fingerprints.exclude(pk=key).exists() or (group.is_held and not successor.is_held):
         regrouping.save_regrouped(group)
+    else:
+        inheritance.replace_group(group, successor)
+
+
+@transaction.atomic
+def _check_fingerprint(letter: DeadLetter, new: Fingerprint) -> None:
+    """Store the site of a new fingerprint, and give its group the triage of its predecessors."""
+    regrouping.lock_grouping()
+    unchecked = GroupFingerprint.objects.filter(pk=(new.value, new.version), site=None)
+    group = inheritance.lock_group((new.value, new.version))
+    if not group or not unchecked.exists():
         return
-    regrouping.transfer_letter_holds(DeadLetter.objects.filter(held_by_group=group.pk), successor)
-    group.aliases.update(group=successor)
-    GroupAlias.objects.create(alias=group.pk, group=successor, merged_by="")
-    group.delete()
+    if (old_key := _find_upgraded(letter, new)) and (source := inheritance.lock_group(old_key)):
+        was_held = group.is_held
+        group = inheritance.inherit(source, old_key, new, letter)
+        _copy_source_history([letter], old_key, new)
+        if source.is_held and group != source and not was_held:
+            group.held_with = source.held_with or [source.pk]
+            group.save(update_fields=["held_with"])
+    unchecked.update(site=new.site)
+    # Siblings that are not held are locked too, so that a concurrent hold either is seen here or sees this group.
+    at_site = GroupFingerprint.objects.filter(site=new.site).exclude(group=group).values("group")
+    for sibling in FailureGroup.objects.filter(pk__in=at_site).order_by("pk").select_for_update(no_key=True):
+        if sibling.is_held:
+            shared_holds.hold_with(group, sibling, Actor(name="grouping"))
+
+
+def _find_upgraded(letter: Any, new: Fingerprint) -> FingerprintKey | None:
+    """Return a fingerprint of the upgraded group of which a new failure is a part, if there is one."""
+    groups = FailureGroup.objects.filter(upgraded_at__isnull=False)
+    if not groups.exists():
+        return None
+    keys = GroupFingerprint.objects.order_by("-group__last_seen_at").values_list("fingerprint", "version")
+    if key := keys.filter(site=new.site, group__upgraded_at__gt=Now() - UPGRADE_PERIOD).first():
+        return key
+    # Another task or error code is another error, unless a decision from before the upgrade covers it.
+    groups = groups.filter(
+        ~Exists(GroupFingerprint.objects.filter(group=OuterRef("pk"), version=VERSION))
+        | Q(held_at__lt=F("upgraded_at"))
+        | Q(HasMute(timezone.now()), ~Q(muted_at__gt=F("upgraded_at")))
+    )
+    values = list_previous_values(
+        letter.error_text, cause=letter.cause or "", reason=letter.failure_reason, custom_key=letter.custom_key
+    )
+    return keys.filter(fingerprint__in=values, version__lt=VERSION, group__in=groups).first()

@@ -12,6 +12,7 @@ from deadletters.audit import log
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
 from deadletters.core.rights import combine_sources, get_allowed_sources
+from deadletters.groups import regrouping, shared_holds
 from deadletters.groups.queries import counts
 from deadletters.letters.forms import GroupTriageForm
 from deadletters.letters.services.changes import ChangeSet
@@ -60,6 +61,8 @@ def change_group(
         ValidationError: A field cannot be changed or its value is invalid.
     """
     actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
+    if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
+        regrouping.lock_grouping()  # More than one group may be locked.
     # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
     group = FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
     if not ends_own_decision(user, group, changes):
@@ -98,12 +101,15 @@ def change_group(
         values["state_at"] = Now()
     if disposition is not None:
         values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
-        values["held_sources"] = sources
+        values["held_sources"], values["held_with"] = sources, []
     elif "held_sources" in changed.after:
         values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
+        values["held_with"] = []
     FailureGroup.objects.filter(pk=group_id).update(**values)
     if INHERITED_FIELDS.intersection(changed.after):
         apply.enqueue_group_update(group_id)
+    if "held_at" in values:
+        shared_holds.update_followers(FailureGroup.objects.get(pk=group_id), actor)
     before, after = changed.as_json()
     log.record(actor=actor, action="triage", group_id=group_id, before=before, after=after, reason=reason)
     return changed

@@ -31,7 +31,7 @@ class AlertRule(models.Model):
     message_type = models.CharField(
         max_length=200,
         blank=True,
-        help_text=_("Only groups whose message type starts with this text. Leave empty for all groups."),
+        help_text=_("Only letters whose message type starts with this text. Leave empty for all letters."),
     )
     minutes = models.PositiveIntegerField(
         default=10,

@@ -43,9 +43,14 @@ class FailureGroup(models.Model):
             read a sample letter.
         pattern: The error message with its variable parts replaced by placeholders.
         location: Where in the code the error was raised.
+        message_type: The type of the sample letter. For those of all letters, see `groups.queries.group_types`.
         letters: The letter count excluding pending deltas. Used for sorting, as is `open_letters`.
         held_sources, muted_sources, fixed_sources: If a user with limited permissions held, muted or marked the group
             as fixed, the sources whose letters that decision covers. NULL for every source.
+        held_with: The groups whose holds this group shares, unless it has its own. See `groups.shared_holds`.
+        regressed_after: The failures after this time belong to the latest regression.
+        upgraded_at: When the rules of grouping changed, if this group, or one that it is a part of, existed then.
+        inherited_runs: The build retries of the groups from which refingerprinting has moved letters here.
         row_version: A counter for optimistic locking.
         rules_version: The masking rules under which the title, pattern, location and sample were derived. Show those
             fields only through `letters.descriptions.described`.
@@ -80,6 +85,10 @@ class FailureGroup(models.Model):
     held_sources = ArrayField(models.TextField(), null=True, editable=False)
     muted_sources = ArrayField(models.TextField(), null=True, editable=False)
     fixed_sources = ArrayField(models.TextField(), null=True, editable=False)
+    held_with = ArrayField(models.UUIDField(), default=list, db_default=[], editable=False)
+    regressed_after = models.DateTimeField(null=True, editable=False)
+    upgraded_at = models.DateTimeField(null=True, editable=False)
+    inherited_runs = ArrayField(models.UUIDField(), default=list, db_default=[], editable=False)
     row_version = models.IntegerField(db_default=1)
     rules_version = models.TextField(db_default=PENDING, editable=False)
     search_text = models.TextField(null=True, editable=False)
@@ -115,6 +124,9 @@ class FailureGroup(models.Model):
             models.Index(name="deadletters_groups_untitled", fields=["group_id"], condition=Q(title="")),
             models.Index(name="deadletters_groups_unindexed", fields=["group_id"], condition=Q(search_text=None)),
             models.Index(name="deadletters_groups_version", fields=["rules_version"]),
+            models.Index(
+                name="deadletters_groups_upgraded", fields=["upgraded_at"], condition=Q(upgraded_at__isnull=False)
+            ),
         ]
 
     def __str__(self) -> str:
@@ -134,18 +146,26 @@ class FailureGroup(models.Model):
 
 
 class GroupFingerprint(models.Model):
-    """Maps a fingerprint to its group. A group has several after a merge or a fingerprint upgrade."""
+    """Maps a fingerprint to its group. A group has several after a merge or a fingerprint upgrade.
+
+    Attributes:
+        site: `Fingerprint.site`. NULL for earlier versions, and until `groups.refingerprint` has checked it.
+        replaces: The fingerprints from whose groups it has inherited triage.
+    """
 
     pk = models.CompositePrimaryKey("fingerprint", "version")
     fingerprint = models.CharField(max_length=16)
     version = models.SmallIntegerField()
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, related_name="fingerprints")
+    site = models.CharField(max_length=16, null=True)
+    replaces = ArrayField(models.TextField(), default=list, db_default=[])
 
     class Meta:
         db_table = "deadletters_group_fingerprints"
         required_db_vendor = "postgresql"
         indexes = [
             models.Index(name="deadletters_fingerprints_group", fields=["group"]),
+            models.Index(name="deadletters_fingerprints_site", fields=["site", "version"]),
         ]
 
 

@@ -6,7 +6,7 @@ from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.functions import RandomUUID
 from django.db import models
 from django.db.models import F, Q
-from django.db.models.functions import Left, Now
+from django.db.models.functions import Collate, Left, Now
 from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
 
@@ -24,6 +24,13 @@ OWNER_PREFIX = 200
 
 EARLIEST_TIME = TIMESTAMP_RANGE[0]
 """No letter is older. A query that has no other lower limit needs this one to use `wh_dead_letters_newest`."""
+
+HAS_OUTDATED_FINGERPRINT = (
+    Q(error_fingerprint_version=1, fingerprint_checked_at=None)
+    | Q(Q(error_text=None) | Q(error_text__regex=r"^\s*$"), error_fingerprint_version=2)
+    | Q(error_fingerprint_version=3)
+)
+"""The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `sql/fingerprints.sql`."""
 
 
 class RecoveryStatus(models.IntegerChoices):
@@ -254,6 +261,16 @@ class DeadLetter(models.Model):
                 include=["recovery_status"],
                 condition=Q(error_fingerprint__isnull=False),
             ),
+            # For the message types in a group. The collation allows a search by prefix.
+            models.Index(
+                F("error_fingerprint"),
+                F("error_fingerprint_version"),
+                Collate(Left("message_type", TYPE_PREFIX), "C"),
+                F("source_table"),
+                F("dead_lettered_at"),
+                name="wh_dead_letters_group_types",
+                condition=Q(message_type__isnull=False),
+            ),
             # For counting a group's open letters that failed again after a recovery.
             models.Index(
                 name="wh_dead_letters_again_in_group",
@@ -284,11 +301,11 @@ class DeadLetter(models.Model):
                 fields=["held_by_group", "dead_letter_id"],
                 condition=Q(held_by_group__isnull=False),
             ),
-            # For the task that upgrades version 1 fingerprints, which SQL clients produce.
+            # For the task that replaces the fingerprints of SQL clients and of earlier releases.
             models.Index(
                 name="wh_dead_letters_refingerprint",
-                fields=["dead_letter_id"],
-                condition=Q(error_fingerprint_version=1, fingerprint_checked_at=None),
+                fields=["error_fingerprint_version", "error_fingerprint"],
+                condition=HAS_OUTDATED_FINGERPRINT,
             ),
         ]
 

@@ -22,7 +22,7 @@ class Decision(StrEnum):
     SCHEDULED = "scheduled"
     MUTED = "muted"
     AWAITS_BUILD = "awaits_build"
-    AWAITS_GROUP = "awaits_group"  # It has not been refingerprinted yet.
+    AWAITS_GROUP = "awaits_group"  # Its final group is not known yet.
     AWAITS_HANDLER = "awaits_handler"  # See `recovery.missing_handlers`.
     IN_RUN = "in_run"  # A run that waits for its canary has sent it, and may do so again.
     HELD = "held"

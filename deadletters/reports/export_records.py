@@ -38,7 +38,7 @@ GROUP = Shape(
     title=Masked("group.title"),
     message=Masked("group.sample_message"),
     location=Masked("group.location"),
-    type=Masked("group.message_type"),
+    type=Masked(lambda row: row.types[0]),
     fixed_in_build=Masked("group.fixed_in_generation", null=True),
     muted_until_build=Masked("group.muted_until_generation", null=True),
     ticket=Masked("group.ticket", null=True),

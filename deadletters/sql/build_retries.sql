@@ -39,8 +39,8 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
                   WHEN l.origin IS NOT NULL THEN fix.applies AND l.destination IS NOT NULL
                       AND (p_source <> '' OR deadletters_follows_project(l.source_table) AND NOT EXISTS (
                            SELECT FROM deadletters_recovery_runs r
-                            WHERE r.group_id = p_group AND r.generation = p_build AND r.kind = 'replay'
-                              AND r.generation_source = l.source_table))
+                            WHERE (r.group_id = p_group OR r.run_id = ANY (g.inherited_runs))
+                              AND r.generation = p_build AND r.kind = 'replay' AND r.generation_source = l.source_table))
                   WHEN l.source_table = 'wh_perspective_events' THEN b.perspectives @> ARRAY[l.perspective_name]
                   WHEN l.source_table = 'wh_outbox' THEN
                       NOT EXISTS (SELECT FROM deadletters_generations o WHERE o.build = l.generation AND o.source = '')
@@ -70,7 +70,8 @@ CREATE FUNCTION deadletters_build_retry_fixed_groups(
       FROM deadletters_failure_groups g
      WHERE g.state = 'fixed' AND g.fixed_in_generation = p_build
        AND NOT EXISTS (SELECT FROM deadletters_recovery_runs r
-                        WHERE r.group_id = g.group_id AND r.generation = p_build AND r.kind = 'replay'
+                        WHERE (r.group_id = g.group_id OR r.run_id = ANY (g.inherited_runs))
+                          AND r.generation = p_build AND r.kind = 'replay'
                           AND (r.generation_source = p_source
                                OR r.generation_source = '' AND (p_source = ANY (r.sources)) IS NOT FALSE
                                   AND NOT EXISTS (SELECT FROM deadletters_remote_sources s WHERE s.name = p_source)))

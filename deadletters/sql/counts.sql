@@ -248,6 +248,9 @@ BEGIN
            letters = n.letters, open_letters = n.open,
            state = CASE WHEN s.regressed_at IS NULL THEN g.state ELSE 'regressed' END,
            state_at = coalesce(s.regressed_at, g.state_at),
+           -- A delta has only the last failure of its minute.
+           regressed_after = CASE WHEN s.regressed_at IS NULL THEN g.regressed_after
+                                  ELSE greatest(g.state_at, s.first - interval '1 minute') END,
            row_version = g.row_version + CASE WHEN s.regressed_at IS NULL THEN 0 ELSE 1 END
       FROM (SELECT f.group_id, min(e.first) AS first, max(e.last) AS last,
                    min(e.last) FILTER (WHERE r.state_at < CASE r.state

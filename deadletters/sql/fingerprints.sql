@@ -29,6 +29,12 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
                'cause:' || coalesce(p_cause, '') || ':' || coalesce(p_reason, {{FailureReason.UNKNOWN}}), 'UTF8')), 'hex'), 16)
 $$;
 
+-- Returns true if a letter's fingerprint is about to be replaced. Must match `HAS_OUTDATED_FINGERPRINT` in Python.
+CREATE FUNCTION deadletters_is_outdated(p_version smallint, p_checked_at timestamptz, p_error text) RETURNS boolean
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT p_version = 1 AND p_checked_at IS NULL OR p_version = 2 AND (p_error IS NULL OR p_error ~ '^\s*$') OR p_version = 3
+$$;
+
 -- Ensure that every letter has a fingerprint and a version. A fingerprint without a version is treated as version 1.
 CREATE FUNCTION deadletters_set_fingerprint() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

@@ -37,7 +37,7 @@ $$;
 -- does not exist. Takes no locks.
 --
 -- restriction: NULL if automatic recovery is allowed. Otherwise the first that applies of 'given_up', 'held',
---     'group_held', 'has_warnings', 'awaits_build' and 'muted'. "Retry now" overrides all but warnings.
+--     'group_held', 'has_warnings', 'awaits_build', 'muted' and 'awaits_group'. "Retry now" overrides all but warnings.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
 -- muted_until: the end of the letter's mute or its group's, whichever is later.
@@ -57,6 +57,14 @@ LANGUAGE sql STABLE AS $$
                  WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
                THEN 'awaits_build'
            WHEN greatest(l.muted_until, g.muted_until) > p_now THEN 'muted'
+           -- A new fingerprint may yet inherit a hold, or the triage of an upgraded group. See groups/refingerprint.py.
+           WHEN l.error_fingerprint_version > 3
+                AND (EXISTS (SELECT FROM deadletters_failure_groups h
+                              WHERE h.operator_disposition = {{Disposition.HOLD_INDEFINITELY}})
+                     OR EXISTS (SELECT FROM deadletters_failure_groups u WHERE u.upgraded_at IS NOT NULL))
+                AND (SELECT f.site FROM deadletters_group_fingerprints f
+                      WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL
+               THEN 'awaits_group'
            END,
            own.disposition, holder.group_id, greatest(l.muted_until, g.muted_until)
       FROM wh_dead_letters l
@@ -230,8 +238,8 @@ BEGIN
     FOR l IN
         SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
                d.cause, d.current_item_id, d.occurrence_count, d.decided_at, d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
-               d.error_fingerprint_version = deadletters_error_fingerprint_version()
-                   AND d.fingerprint_checked_at IS NULL AS awaits_group,
+               deadletters_is_outdated(d.error_fingerprint_version, d.fingerprint_checked_at, d.error_text)
+                   OR r.restriction = 'awaits_group' AS awaits_group,
                CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
                     ELSE d.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events') END AS can_be_sent
           FROM unnest(p_letters) AS requested(id)
@@ -275,8 +283,8 @@ BEGIN
             WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
             WHEN l.max_recoveries IS NULL AND l.cause = 'no_handler' AND l.is_opted_out IS NOT TRUE THEN 'awaits_handler'
             WHEN l.max_recoveries IS NULL THEN 'manual'
-            WHEN l.restriction IS NOT NULL THEN l.restriction
-            -- A fingerprint that was computed in SQL is about to be replaced. The final group may be held or muted.
+            WHEN l.restriction <> 'awaits_group' THEN l.restriction
+            -- The letter's final group may be held or muted.
             WHEN l.awaits_group AND p_policies IS NULL THEN 'awaits_group'
             -- The run may send the letter again, and take back the recovery that it has used.
             WHEN l.current_item_id IS NOT NULL AND deadletters_may_return(l.current_item_id) THEN 'in_run'

@@ -31,8 +31,13 @@ CREATE VIEW deadletters_possibly_held AS
            SELECT unnest(s.subject_types) FROM deadletters_subject_settings s))
     UNION ALL
     SELECT l.dead_letter_id FROM wh_dead_letters l
-     WHERE l.error_fingerprint_version = 1 AND l.fingerprint_checked_at IS NULL
-       AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version > 1);
+     WHERE deadletters_is_outdated(l.error_fingerprint_version, l.fingerprint_checked_at, l.error_text)
+       AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version > l.error_fingerprint_version)
+    UNION ALL
+    SELECT l.dead_letter_id FROM wh_dead_letters l
+     WHERE l.error_fingerprint_version > 3 AND EXISTS (SELECT FROM deadletters_held_fingerprints f WHERE f.version = 3)
+       AND (SELECT f.site FROM deadletters_group_fingerprints f
+             WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL;
 
 -- Permanently deletes letters with their occurrences, subjects, payload versions and notes. The notes on a subject are
 -- deleted with its last letter, as are its counts, and a group that took its sample from a purged letter gets another.

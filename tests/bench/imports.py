@@ -37,7 +37,7 @@ WITH letters AS (
            error_fingerprint, error_fingerprint_version)
     SELECT m.id, 'bare', gen_random_uuid(), 'shop.ChargeCard', 'orders',
            jsonb_build_object('event_data', convert_from(m.body, 'UTF8')::jsonb), m.metadata, m.body, length(m.body),
-           '{"label": "RabbitMQ"}', 17, 'Rejected', 'Rejected', 'imported', 1, '', '0123456789abcdef', 3
+           '{"label": "RabbitMQ"}', 17, 'Rejected', 'Rejected', 'imported', 1, '', '0123456789abcdef', 4
       FROM ROWS FROM (jsonb_to_recordset(%s) AS (id uuid, metadata jsonb), unnest(%s::bytea[])) AS m(id, metadata, body)
     RETURNING dead_letter_id
 )

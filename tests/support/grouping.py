@@ -10,11 +10,11 @@ from tests.support.factories import create_letter
 from tests.support.html import get_form_data, select
 
 
-def create_group(letter_count=1, **fields):
+def create_group(letter_count=1, message_type="shop.PlaceOrder", **fields):
     """Create a group that has a unique error, some open letters and the given field values."""
     name = f"Error{uuid4().hex[:6].translate(str.maketrans('0123456789', 'ghijklmnop'))}"
     for _ in range(letter_count):
-        letter = create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now())
+        letter = create_letter(error=f"shop.{name}: gone", dead_lettered_at=timezone.now(), message_type=message_type)
     rollup.roll_up()
     group = get_letter_group(letter)
     FailureGroup.objects.filter(pk=group.pk).update(**fields)

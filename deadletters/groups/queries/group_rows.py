@@ -9,7 +9,7 @@ from uuid import UUID
 from django.db.models import Q
 
 from deadletters.core import visits
-from deadletters.groups.queries import counts, sources
+from deadletters.groups.queries import counts, group_types, sources
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from queues.db import fetch_all
@@ -39,6 +39,7 @@ class GroupRow:
 
     Attributes:
         note: The masked beginning of the newest note.
+        types: The message types of the letters, most recently seen first, or else the sample's. Not masked.
         by_status: Letter counts by recovery status.
         source: The only source that is counted, or None for all.
         all_sources: The letter counts of the whole group.
@@ -51,6 +52,7 @@ class GroupRow:
 
     group: FailureGroup
     note: str
+    types: Sequence[str]
     by_status: Mapping[int, int]
     source: str | None
     all_sources: counts.LetterCounts
@@ -113,6 +115,7 @@ def build_rows(
     current_hour = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
     hours = [current_hour - timedelta(hours=age) for age in reversed(range(TREND_HOURS))]
     letter_counts = counts.count_by_group(group_ids)
+    types = group_types.list_types(group_ids, source=source or "")
     hourly_counts = counts.get_hourly_counts(group_ids, hours[0], source)
     failed_again = dict(
         fetch_all(_COUNT_FAILED_AGAIN, {"cap": FAILED_AGAIN_CAP, "group_ids": group_ids, "source": source})
@@ -148,6 +151,7 @@ def build_rows(
             GroupRow(
                 group=group,
                 note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
+                types=list(dict.fromkeys(each.name for each in types[group.pk])) or [group.message_type],
                 by_status=all_sources.by_source.get(source, {}) if source else all_sources.by_status,
                 source=source,
                 all_sources=all_sources,

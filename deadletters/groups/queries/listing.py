@@ -7,14 +7,16 @@ from typing import Any
 from uuid import UUID
 
 from django.db.models import Q, QuerySet
+from django.db.models.functions import Left
 
 from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter
-from deadletters.groups.queries import lookup
+from deadletters.groups.queries import group_types, lookup
 from deadletters.groups.queries.group_rows import GroupRow, build_rows
 from deadletters.groups.queries.mutes import HasMute
 from deadletters.groups.queries.sources import SOURCE_GROUPS
 from deadletters.letters import search
-from deadletters.models import FailureGroup, GroupFingerprint, RecoveryStatus
+from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, RecoveryStatus
+from deadletters.models.letters import TYPE_PREFIX
 from deadletters.payloads.letters import get_view_version
 from queues.db import fetch_all
 from queues.masking.text import mask_text
@@ -214,10 +216,13 @@ def _filter_groups(filters: GroupFilter, now: datetime) -> QuerySet[FailureGroup
     if filters.owner:
         groups = groups.filter(Q(owner=None) | Q(owner="") if filters.is_unassigned else Q(owner=filters.owner))
     if filters.type:
-        groups = groups.filter(message_type=filters.type)
+        groups = groups.filter(group_types.has_type(filters.type, filters.source_table))
     if term := search.fold(filters.q):
         by_fingerprint = GroupFingerprint.objects.filter(fingerprint=term).values("group_id")
-        groups = groups.filter(
-            Q(search_text__contains=term, rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
-        )
+        matches = Q(search_text__contains=term, rules_version=get_view_version()) | Q(pk__in=by_fingerprint)
+        # The search text has only the type of the sample.
+        of_type = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(prefix=filters.q)
+        if mask_text(filters.q) == filters.q and of_type.exists():
+            matches |= group_types.has_type(filters.q, filters.source_table)
+        groups = groups.filter(matches)
     return groups

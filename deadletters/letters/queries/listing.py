@@ -332,7 +332,7 @@ def _apply_indexed_filters(
     fingerprints = GroupFingerprint.objects.filter(group=Coalesce(merged_into, Value(filters.group_id, UUIDField())))
     return [
         letters.filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
-        for row in fingerprints.order_by("fingerprint", "version")[:MAX_FINGERPRINTS]
+        for row in fingerprints.order_by("-version", "fingerprint")[:MAX_FINGERPRINTS]
     ] or [letters.none()]
 
 

@@ -171,6 +171,7 @@ def _get_header_context(
     return {
         "group": described(group),
         "row": row,
+        "holders": lookup.get_groups_by_id(group.held_with).values(),
         "is_muted": is_muted,
         "forms": forms,
         "filters": LetterFilter(group=str(group.pk), source=source_filter.source),

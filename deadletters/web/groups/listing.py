@@ -23,7 +23,7 @@ from deadletters.core import permissions, visits
 from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.filters import SIZES, GroupFilter
 from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
-from deadletters.groups import merging, services
+from deadletters.groups import merging, regrouping, services
 from deadletters.groups.queries import group_rows, listing, lookup, message_types
 from deadletters.letters.queries.sources import check_source, list_sources
 from deadletters.models import FailureGroup
@@ -119,7 +119,11 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
 
     changes, changed, stale_ids = form.get_changes(request.user), 0, []
     with transaction.atomic():
-        for seen in selection:
+        regrouping.lock_grouping()
+        # Newest first, because a hold can spread to a newer group, whose version would then look stale.
+        groups = FailureGroup.objects.filter(pk__in=[seen.id for seen in selection]).order_by("-first_seen_at")
+        positions = {pk: position for position, pk in enumerate(groups.values_list("pk", flat=True))}
+        for seen in sorted(selection, key=lambda seen: positions.get(seen.id, 0)):
             try:
                 changed += bool(
                     services.change_group(

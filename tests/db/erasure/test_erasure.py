@@ -507,7 +507,7 @@ def test_report_does_not_confirm_a_guess_at_a_masked_value():
 
 def test_purge_and_retention_replace_what_a_group_copied(lead, settings):
     settings.DEADLETTERS = {"RETENTION_DAYS": {"recovered": 1}}
-    same_error = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 3}
+    same_error = {"error_fingerprint": "a" * 16, "error_fingerprint_version": 4}
     older = create_letter(error="mailbox of Birchwood is full", status=RecoveryStatus.RECOVERED, **same_error)
     sample = create_letter(error=f"mailbox of {NAME} is full", subjects=CUSTOMER, **same_error)
     tasks.roll_up_counts()

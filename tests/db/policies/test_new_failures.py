@@ -222,7 +222,7 @@ def test_each_letter_of_a_batch_gets_the_decision_of_its_own_group_and_policy(sq
         ("held", FailureReason.UNKNOWN): RecoveryStatus.HELD,
         ("held", FailureReason.THROTTLED): RecoveryStatus.HELD,
     }
-    common = {"cause": Cause.ATTEMPTS_EXHAUSTED, "fingerprint_version": 2}
+    common = {"cause": Cause.ATTEMPTS_EXHAUSTED, "fingerprint_version": 2, "error_text": "boom"}
     moves = [
         {"source_id": str(insert_row("wh_inbox")), "fingerprint": fingerprint, "failure_reason": reason, **common}
         for fingerprint, reason in [*statuses] * 3

@@ -5,7 +5,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.host_project import HostProject, create_host_project
+from tests.support.host_project import HostProject, create_host_project, load_dump
+
+OLD_SETTINGS = """
+INSTALLED_APPS += ["django_celery_beat", "knox"]
+QUEUES |= {"DEAD_LETTER_STORE": "deadletters.letters.store.Store", "CLAIM_BATCH": 100, "ROUTES": {"billing": "inbox"}}
+DEADLETTERS["ERASURE_KEYS"] = ["k" * 16]
+DEADLETTERS["SUBJECT_RULES"] = [{"subject": "order", "id": "body.order"}]
+DEADLETTERS["CONNECTORS"]["celery"] = {
+    "BACKEND": "deadletters.connectors.celery.CeleryConnector",
+    "OPTIONS": {"broker_aliases": ["redis://broker:6379/0"]},
+}
+"""
 
 
 @pytest.fixture
@@ -27,3 +38,11 @@ def host(tmp_path: Path, migrated_database: str) -> Iterator[HostProject]:
     """A project with a migrated database."""
     with create_host_project(tmp_path, template=migrated_database) as host:
         yield host
+
+
+@pytest.fixture
+def old_host(new_host):
+    """A project with this version's code, and the database and settings of version 0.1.0."""
+    load_dump(new_host.database, Path(__file__).with_name("0.1.0.sql").read_text())
+    new_host.append("mysite/settings.py", OLD_SETTINGS)
+    return new_host

@@ -1,7 +1,6 @@
 """A database of version 0.1.0 is upgraded, and Deadletters is removed without a trace."""
 
 import re
-from pathlib import Path
 
 import psycopg
 import pytest
@@ -15,16 +14,6 @@ pytestmark = pytest.mark.slow
 
 BEAT = 'INSTALLED_APPS += ["django_celery_beat"]'
 ONLY_OURS = ("--exclude-table=auth_*", "--exclude-table=django_*", "--exclude-table=knox_*")
-OLD_SETTINGS = """
-INSTALLED_APPS += ["django_celery_beat", "knox"]
-QUEUES |= {"DEAD_LETTER_STORE": "deadletters.letters.store.Store", "CLAIM_BATCH": 100, "ROUTES": {"billing": "inbox"}}
-DEADLETTERS["ERASURE_KEYS"] = ["k" * 16]
-DEADLETTERS["SUBJECT_RULES"] = [{"subject": "order", "id": "body.order"}]
-DEADLETTERS["CONNECTORS"]["celery"] = {
-    "BACKEND": "deadletters.connectors.celery.CeleryConnector",
-    "OPTIONS": {"broker_aliases": ["redis://broker:6379/0"]},
-}
-"""
 CONTENTS = (
     "SELECT message_id, event_data, stream_id, position, dead_letter_id FROM wh_inbox",
     "SELECT message_id, event_data, destination FROM wh_outbox",
@@ -42,14 +31,6 @@ CONTENTS = (
     "SELECT fingerprint, sum(occurrence_count) FROM deadletters_group_hours WHERE occurrence_count <> 0 GROUP BY 1",
     "SELECT hour, generation, sum(occurrence_count) FROM deadletters_hourly_totals GROUP BY 1, 2",
 )
-
-
-@pytest.fixture
-def old_host(new_host):
-    """A project with this version's code, and the database and settings of version 0.1.0."""
-    load_dump(new_host.database, Path(__file__).with_name("0.1.0.sql").read_text())
-    new_host.append("mysite/settings.py", OLD_SETTINGS)
-    return new_host
 
 
 def read_contents(host):
