@@ -190,7 +190,7 @@ class Reporter(threading.Thread):
         for batch in group_records((record["record_id"], json.dumps(record).encode()) for record in records):
             try:
                 self.dashboard.send_running(self.status, batch)
-            except DashboardError as error:
+            except Exception as error:
                 if not isinstance(error, DashboardBusy):
                     deliveries.count_report(batch, is_sent=False)
                 raise

@@ -125,7 +125,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     is_interrupted = False
     is_recorded = False
     delivery: Delivery | None = None
-    follows_delivery = False
+    follows_delivery: bool
     """Whether the broker has delivered this task before, so that it may have a letter."""
     has_lost_process = False
     is_requeued = False

@@ -317,7 +317,7 @@ task(wait_for_release, name="wait_for_release_late", acks_late=True)
 
 
 @task(bind=True, acks_late=True, reject_on_worker_lost=True)
-def crash_until_fixed(self, password="", *, kills_worker=True, retries=0):
+def crash_until_fixed(self, *, kills_worker=True, retries=0):
     if not is_fixed():
         os.kill(0 if kills_worker else os.getpid(), signal.SIGKILL)
     if self.request.retries < retries:
