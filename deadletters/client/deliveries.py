@@ -16,7 +16,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 from uuid import uuid4
 
 from celery import Celery, states
@@ -236,11 +237,17 @@ class Deliveries:
         values = entry.values
         task_name, task_id, _ = values["task"]
         body, content_type, encoding, headers, properties, delivery_info = values["message"]
-        message = Message(body, content_type=content_type, content_encoding=encoding, properties=properties)
-        message.headers = headers  # The constructor would decompress the body again.
-        message.delivery_info = {**delivery_info, "sqs_queue": None}  # The queue has been looked up already.
+        message = SimpleNamespace(  # A new kombu message would decompress the body again.
+            body=body,
+            content_type=content_type,
+            content_encoding=encoding,
+            headers=headers,
+            properties=properties,
+            delivery_info={**delivery_info, "sqs_queue": None},  # The queue has been looked up already.
+            errors=[],
+        )
         record = self.capture.describe_failure(
-            message,
+            cast("Message", message),
             CRASH_LOOP if reason is SourceReason.CRASH_LOOP else WORKER_DIED,
             reason=reason,
             task_name=task_name,
