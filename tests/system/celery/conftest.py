@@ -1,7 +1,6 @@
 """Fixtures that deploy the sample project."""
 
 import os
-import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -13,24 +12,16 @@ from django.db import connection
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import RemoteSource
 from tests.support.host_project import create_database
-from tests.support.launcher import get_free_port, get_web_command, is_healthy
-from tests.support.workers import ROOT, database_url, eventually
-from tests.system.celery.deployment import OLDEST_CELERY, Deployment
+from tests.support.launcher import get_free_port
+from tests.system.celery.deployment import OLDEST_CELERY, Deployment, serve_dashboard
 from tests.system.celery.setups import Setup
 
 
 @pytest.fixture(scope="package")
 def dashboard_url(django_db_setup: None) -> Iterator[str]:
     """Start a web server on the test database, for the set-ups that report over HTTP."""
-    port = get_free_port()
-    url = f"http://127.0.0.1:{port}/"
-    environment = os.environ | {"DJANGO_SETTINGS_MODULE": "tests.settings", "DATABASE_URL": database_url()}
-    with subprocess.Popen(get_web_command(port), env=environment, cwd=ROOT) as server:
-        try:
-            eventually(lambda: is_healthy(url), "the web server answers")
-            yield url
-        finally:
-            server.terminate()
+    with serve_dashboard(get_free_port()) as url:
+        yield url
 
 
 @pytest.fixture

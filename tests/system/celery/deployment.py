@@ -13,10 +13,11 @@ from uuid import uuid4
 
 import psycopg
 from django.conf import settings
-from django.db import connection
+from django.db import connection, transaction
 
 from tests.support.host_project import get_conninfo
-from tests.support.workers import ROOT, TIMEOUT, eventually
+from tests.support.launcher import get_web_command, is_healthy
+from tests.support.workers import ROOT, TIMEOUT, database_url, eventually
 from tests.system.celery.ledger import Ledger
 from tests.system.celery.setups import Setup
 
@@ -160,6 +161,18 @@ class Deployment:
         os.killpg(self._worker.pid, signal.SIGKILL)
         self.stop_worker(None)
 
+    @contextmanager
+    def freeze_worker(self) -> Iterator[None]:
+        """Suspend the worker and its pool, at a moment when it has no lock on its heartbeat."""
+        with transaction.atomic(), connection.cursor() as cursor:
+            cursor.execute("LOCK deadletters_source_workers")
+            os.killpg(self._worker.pid, signal.SIGSTOP)
+            cursor.execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid))"
+            )
+        yield
+        os.killpg(self._worker.pid, signal.SIGCONT)
+
     def restart_worker(self) -> None:
         self.stop_worker()
         self._worker, self.is_stopped = self._start_worker(), False
@@ -207,3 +220,16 @@ def stop_database(name: str | None = None) -> Iterator[None]:
             yield
         finally:
             server.execute(f'ALTER DATABASE "{name}" ALLOW_CONNECTIONS true')
+
+
+@contextmanager
+def serve_dashboard(port: int) -> Iterator[str]:
+    """Start a web server on the test database, and yield its URL."""
+    url = f"http://127.0.0.1:{port}/"
+    environment = os.environ | {"DJANGO_SETTINGS_MODULE": "tests.settings", "DATABASE_URL": database_url()}
+    with subprocess.Popen(get_web_command(port), env=environment, cwd=ROOT) as server:
+        try:
+            eventually(lambda: is_healthy(url), "the web server answers")
+            yield url
+        finally:
+            server.terminate()

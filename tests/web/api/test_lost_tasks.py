@@ -1,11 +1,13 @@
 """Tasks that die with their worker, and workers that only seemed dead."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from datetime import timedelta
 from itertools import permutations
 from uuid import uuid4
 
 import pytest
+from celery import Celery
 from django.db import connection, transaction
 from django.db.models.functions import Now
 from django.utils import timezone
@@ -13,6 +15,7 @@ from django.utils import timezone
 from deadletters import tasks
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
 from deadletters.connectors import running
+from deadletters.connectors.celery import CeleryConnector, LocalDashboard
 from deadletters.connectors.importing.warnings import SUCCESS_WARNING
 from deadletters.connectors.remote.services import remove_source
 from deadletters.erasure.services import erase_subject
@@ -257,6 +260,20 @@ def test_another_source_can_neither_end_a_task_nor_speak_for_its_worker(worker):
         other.send(ended("SUCCESS"), success())
         check_workers(4, worker.id)
         assert list_open() == [("worker_died", DIED)]
+
+
+@pytest.mark.parametrize(("name", "count"), [("celery.backend_cleanup", 0), ("billing.charge", 1)])
+def test_worker_of_our_own_queues_sends_heartbeats_if_it_reports_a_task(monkeypatch, tmp_path, name, count):
+    monkeypatch.setattr("deadletters.connectors.celery._use_database", nullcontext)  # It closes the connection.
+    app = Celery(set_as_current=False)
+    app.amqp.queues.select(["inbox"])
+    dashboard = LocalDashboard(CeleryConnector("celery", spool_dir=tmp_path), app)
+    status = {"worker_id": str(uuid4()), "dropped": 0}
+
+    dashboard.send_running(status, [death(type=name, worker_id=status["worker_id"])])
+    dashboard.send_heartbeat(status)
+
+    assert (TaskDelivery.objects.count(), SourceWorker.objects.count()) == (count, count)
 
 
 def test_bad_records_and_rows_do_not_block_the_rest(worker):
