@@ -57,26 +57,31 @@ def test_run_continues_past_the_tasks_of_a_killed_worker_and_shows_that_it_waits
         deployment.call("publish_recoveries")
         return item_counts(run_id)
 
-    def count_received():
-        return sum(record["event"] == "received" for record in deployment.ledger.read())
+    def count(event):
+        return sum(record["event"] == event for record in deployment.ledger.read())
 
     advance()
     eventually(lambda: item_counts(run_id).get("recovered") == 5, "the canaries succeed")
     with deployment.pause_tasks():
         advance()
-        eventually(lambda: count_received() == 111, "three tasks have started and three are prefetched")
+        eventually(
+            lambda: (count("received"), count("acknowledged")) == (111, 108),
+            "three tasks have started and three are prefetched",
+        )
         deployment.kill_worker()
     deployment.restart_worker()
 
-    eventually(lambda: advance() == {"recovered": 94, "sent": 6}, "the other letters are recovered")
+    ended = {"recovered": 94, "failed_differently": 3}  # The broker still has the prefetched tasks.
+    eventually(lambda: advance() == {**ended, "sent": 3}, "the other letters are recovered")
     wait = get_wait(get_run(run_id))
-    assert (wait.kind, wait.count) == ("outcomes", 6)
+    assert (wait.kind, wait.count) == ("outcomes", 3)
 
     services.end_wait(user=user, run_id=run_id)
 
-    assert advance() == {"recovered": 94, "timed_out": 6}
+    assert advance() == {**ended, "timed_out": 3}
     assert get_run(run_id).state == RunState.FINISHED
     finished = [record["id"] for record in deployment.ledger.read() if record["event"] == "finished"]
     held = DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD)
-    assert sorted(finished) == sorted(str(letter.source_id) for letter in DeadLetter.objects.exclude(pk__in=held))
+    others = DeadLetter.objects.exclude(pk__in=held).exclude(source_reason="worker_died")
+    assert sorted(finished) == sorted(str(letter.source_id) for letter in others)
     assert {letter.pk for letter in held} == set(wait.letter_ids)
