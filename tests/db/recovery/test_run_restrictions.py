@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deadletters.audit.log import Actor
 from deadletters.filters.selection import Letters
-from deadletters.groups import merging, rollup
+from deadletters.groups import merging, refingerprint
 from deadletters.groups.services import change_group
 from deadletters.letters.services.bulk import bulk_triage
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RunKind, RunState
@@ -36,7 +36,7 @@ def group(shop, monkeypatch):
     """A group of six letters. Its holds are copied to only one letter at once, as if it had thousands."""
     monkeypatch.setattr(apply, "BATCH_ROWS", 1)
     dead_letter_messages(6)
-    rollup.roll_up()
+    refingerprint.update_groups()
     shop.fix()
     return FailureGroup.objects.get()
 
@@ -134,7 +134,7 @@ def test_decision_survives_a_merge(group, shop, lead, changes, is_target):
     run_id = start("manual", lead)
     shop.fails, shop.error = (lambda payload: True), KeyError
     dead_letter_messages(1)
-    rollup.roll_up()
+    refingerprint.update_groups()
     other = FailureGroup.objects.exclude(pk=group.pk).get()
     change_group(group_id=other.pk, user=lead, changes=changes)
 
