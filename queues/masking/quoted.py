@@ -35,6 +35,7 @@ _FRAME = re.compile(
     r"""
       ^ (?P<indent> [ |]*+ ) File[ ]"[^"\n]*+",[ ]line[ ].*+ (?P<source> (?> \n (?P=indent) [ ].*+ )*+ )
     | ^ [ \t]++ at[ ][\w$<>]++\..*+
+    | ^ [ |]*+ (?> [a-z_][a-z_\d]*+ \. )++ [A-Z][A-Za-z]++ (?= :[ ] | [ ]\[ )  # An exception class with its module
     | Traceback[ ]\(most[ ]recent[ ]call[ ]last\)
     """,
     re.MULTILINE | re.VERBOSE,

@@ -61,6 +61,13 @@ def test_common_value_is_hidden_as_a_value(value):
     assert hide({"password": value}, f"row (1, {value}, null)\n{TRACE}") == f"row (1, {MASK}, null)\n{TRACE}"
 
 
+@pytest.mark.parametrize("start", ["stripe.CardError:", "  | stripe._error.CardError:", "stripe.CardError [expired]:"])
+def test_value_is_not_hidden_in_the_name_of_an_exception_class(start):
+    payload = {"credentials": {"provider": "stripe", "value": SECRET}}
+
+    assert hide(payload, f"{start} {SECRET}") == f"{start} {MASK}"
+
+
 def test_hiding_a_name_does_not_expose_its_value():
     assert SECRET not in hide({"auth": {"kind": "api_key"}}, f"Rejected api_key={SECRET}")
 
