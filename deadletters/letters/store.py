@@ -13,7 +13,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.common.tokens import format_token
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.connectors.transport import find_secrets, load_letters
+from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.core import wakeups
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter
@@ -127,7 +127,7 @@ class Store:
         self, cycles: Sequence[tuple[UUID, int]], max_bytes: int
     ) -> Mapping[tuple[UUID, int], LoadedRecovery]:
         """Return the token of each delivery cycle, with its letter if a connector is about to redeliver that."""
-        secrets = find_secrets(cycles)
+        secrets = find_token_secrets(cycles)
         letters = load_letters(list(secrets.values()), max_bytes)
         return {key: LoadedRecovery(format_token(secret), letters.get(secret)) for key, secret in secrets.items()}
 

@@ -21,7 +21,7 @@ from deadletters.common.tokens import format_token
 from deadletters.connectors.heartbeats import save_heartbeat
 from deadletters.connectors.importing.records import read_fields, read_uuid
 from deadletters.connectors.receipts import find_tokens
-from deadletters.connectors.transport import find_secrets, load_letters
+from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -94,7 +94,7 @@ def claim(
         return []
 
     deliveries = _lease(takeovers, claim_id, worker_id)
-    secrets = find_secrets([(each.row.dead_letter_id, each.row.cycle) for each in deliveries])
+    secrets = find_token_secrets([(each.row.dead_letter_id, each.row.cycle) for each in deliveries])
     letters = load_letters(list(secrets.values()))
     recoveries, results, lost = [], [], []
     for delivery in deliveries:

@@ -51,7 +51,7 @@ class LetterRecords:
 
 
 def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
-    """Return a letter that can be passed to `mask_letter`. Its `error_text` lacks its secrets, so never save it.
+    """Return a letter that can be passed to `mask_letter`. Its `error_text` is partly masked, so never save it.
 
     With `lock`, the letter is locked until the transaction ends.
 

@@ -101,7 +101,7 @@ _ERROR_CODE = re.compile(
     r"""
     (?: error= | ['"(\[] | \(['"] (?= \w++:[ ] ) )?
     (?P<code> [a-z]\w*+ (?> [./-][a-z]\w*+ )*+ )
-    (?: (?<=error)\( | (?<=exception)\( | [.,:;'")\]}]*+ (?: \s | \Z ) )
+    (?: (?: (?<=error) | (?<=exception) ) \( (?! b?['"] [a-z_-]*+ \d [\w-]{7} ) | [.,:;'")\]}]*+ (?: \s | \Z ) )
     """,
     _FLAGS,
 )
@@ -109,7 +109,8 @@ _ERROR_CODE = re.compile(
 _ERROR_START = re.compile(
     r"""
       AADSTS\d{5,7}\b | \[ (?:Errno|WinError|SSL:) [ ] | <Response[ ] | \('Connection[ ]
-    | (?:b')? \{ [ ]? \\?['"] (?: ok['"]:[ ]?[Ff]alse | (?:errors?|error_description|detail) \\?['"]: )
+    | (?:b')? \{ [ ]? \\?['"]
+      (?: ok['"]:[ ]?[Ff]alse | (?:errors?|error_description|detail) \\?['"]: [ ]? [\[{]*+ \\?['"]\w )
     """,
     re.VERBOSE,
 )
