@@ -76,7 +76,9 @@ CREATE FUNCTION deadletters_get_rejection(
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     WITH letter AS (
         SELECT l.source_table AS source, l.recovery_status AS status, l.operator_disposition AS disposition,
-               l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}}) AS is_held,
+               l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
+               -- This task has probably done its work, and the next run usually selects it again.
+               OR (l.recovery_status = {{RecoveryStatus.HELD}} AND l.source_reason = 'recovery_logged_error') IS TRUE AS is_held,
                l.cycle <> coalesce(p_cycle, l.cycle) OR l.row_version <> coalesce(p_row_version, l.row_version) AS has_changed,
                (SELECT f.group_id FROM deadletters_group_fingerprints f
                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) AS group_id

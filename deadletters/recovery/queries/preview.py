@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.utils.translation import gettext as _
 
-from deadletters.models import Disposition, ItemState, RecoveryItem
+from deadletters.models import Disposition, ItemState, RecoveryItem, RecoveryStatus
 from queues.db import fetch_all
 
 MAX_ITEMS = 100_000
@@ -99,7 +99,9 @@ def count_unsendable(run_id: UUID) -> Unsendable:
     sql = f"""
         SELECT count(*) FILTER (WHERE is_changed), count(*) FILTER (WHERE NOT is_changed AND is_held)
           FROM (SELECT (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) AS is_changed,
-                       l.operator_disposition = {Disposition.HOLD_INDEFINITELY} AS is_held
+                       l.operator_disposition = {Disposition.HOLD_INDEFINITELY}
+                       OR (l.recovery_status = {RecoveryStatus.HELD}
+                           AND l.source_reason = 'recovery_logged_error') AS is_held
                   FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id)) letters
     """  # noqa: S608 - built from constants
     return Unsendable(*query_items(sql, run_id)[0])

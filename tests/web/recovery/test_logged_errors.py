@@ -53,6 +53,20 @@ def test_a_logged_error_fails_the_canary(worker, operator, fields, accepts, stat
     assert DeadLetter.objects.get(occurrence_count=2).recovery_status == status
 
 
+@pytest.mark.parametrize(("include_held", "sent"), [(False, 0), (True, 1)])
+def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page, worker, operator, include_held, sent):
+    worker.fail()
+    start_run(operator, LETTERS)
+    fail_recoveries(worker, **NOT_OPTED_IN)
+    preview = page.get(RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=LETTERS)).get_absolute_url())
+    worker.fail(id="other")
+
+    start_run(operator, LETTERS, Plan(accept_logged_errors=True, include_held=include_held))
+
+    assert sum(recovery["id"] != "other" for recovery in fail_recoveries(worker, **NOT_OPTED_IN)) == sent
+    assert select(preview, "#start input[name=include_held]")
+
+
 @pytest.mark.parametrize(
     ("first", "later", "skip_warned", "probes"),
     [
