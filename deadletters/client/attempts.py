@@ -51,7 +51,8 @@ RETRY_NOT_SENT_WARNING = (
 REUSED_ID_WARNING = "Before it failed, the task sent itself again with the same ID. That message may do the work."
 RECOVERY_LOGGED_WARNING = (
     "A recovery of this task logged an error and returned, so the work may have been done. If the error is harmless, "
-    'choose "Accept logged errors" when you recover other letters of this task.'
+    'choose "Accept logged errors" when you recover other letters of this task. Otherwise, add the task to '
+    "fail_on_logged_error."
 )
 RESENT_WARNING = "The task sent another task with the same name. If that was a retry, it may do the work."
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
@@ -107,7 +108,7 @@ class Attempt:
 
     Attributes:
         retries: The number of earlier attempts.
-        is_opted_in: The task matches the option `fail_on_logged_error`.
+        fails_on_logged_error: The task matches the option `fail_on_logged_error`.
         excluded_errors: The names of the exception classes that make no letter.
         slot: The task's entry in the journal.
         follows_delivery: An earlier delivery of the task may have died.
@@ -120,7 +121,7 @@ class Attempt:
     task_id: str
     recovery: Recovery | None
     retries: int = 0
-    is_opted_in: bool = False
+    fails_on_logged_error: bool = False
     excluded_errors: frozenset[str] = frozenset()
     slot: journal.Slot | None = None
     follows_delivery: bool = False
@@ -132,8 +133,8 @@ class Attempt:
     def observe(self) -> Iterator[None]:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
-        keeps_logged = self.is_opted_in or self.recovery is not None
-        previous_errors = current_errors.set(CaughtErrors(keeps_logged, self.earlier_error, self.excluded_errors))
+        keeps_records = self.fails_on_logged_error or self.recovery is not None
+        previous_errors = current_errors.set(CaughtErrors(keeps_records, self.earlier_error, self.excluded_errors))
         try:
             yield
         finally:
@@ -330,7 +331,7 @@ def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> 
         return Outcome(state, has_logged_error=has_logged_error)
     if errors.chosen.record is None:
         reason, warning = SourceReason.FAILURE_REPORTED, CAUGHT_WARNING
-    elif attempt.is_opted_in:
+    elif attempt.fails_on_logged_error:
         reason, warning = SourceReason.ERROR_LOGGED, CAUGHT_WARNING
     elif has_returned:
         reason, warning = SourceReason.RECOVERY_LOGGED_ERROR, RECOVERY_LOGGED_WARNING

@@ -63,13 +63,13 @@ class CaughtErrors:
     """The errors of one attempt. The last one with the highest rank is usually the one at which the task gave up.
 
     Attributes:
-        keeps_logged: Whether a logged error can become a letter. Otherwise it only sets `has_logged`.
+        keeps_records: Whether a logged error can become a letter. Otherwise it only sets `has_logged`.
         earlier_error: See `Attempt`.
         excluded_errors: See `Attempt`. They are passed over here, so that they cannot displace another error.
         task: The task, for as long as it runs.
     """
 
-    keeps_logged: bool
+    keeps_records: bool
     earlier_error: BaseException | None
     excluded_errors: frozenset[str] = frozenset()
     task: Task | None = None
@@ -78,23 +78,25 @@ class CaughtErrors:
     chosen: CaughtError | None = None
 
     def add_record(self, record: logging.LogRecord) -> None:
-        if self.has_logged and not self.keeps_logged:
+        if self.has_logged and not self.keeps_records:
             return
         stack = _get_stack()
         if not _is_own_code(self.task, stack):
             return
         self.has_logged = True
-        if self.keeps_logged:
-            values = [*(record.exc_info or ()), record.msg, *(record.args if type(record.args) is tuple else ())]
-            # isinstance() would evaluate a lazy object.
-            error = next((value for value in values if issubclass(type(value), BaseException)), None)
+        values = [*(record.exc_info or ()), record.msg, *(record.args if type(record.args) is tuple else ())]
+        # isinstance() would evaluate a lazy object.
+        error = next((value for value in values if issubclass(type(value), BaseException)), self.get_handled_error())
+        if self.keeps_records and not self.is_excluded(error):
             self.add(error, stack, record=record)
 
+    def get_handled_error(self) -> BaseException | None:
+        return None if sys.exception() is self.earlier_error else sys.exception()
+
+    def is_excluded(self, error: Any) -> bool:
+        return bool(self.excluded_errors and self.excluded_errors.intersection(list_error_classes(error)))
+
     def add(self, error: Any, stack: Stack, *, record: logging.LogRecord | None = None, text: str = "") -> None:
-        if error is None and sys.exception() is not self.earlier_error:
-            error = sys.exception()
-        if self.excluded_errors.intersection(list_error_classes(error)):
-            return
         caught = CaughtError(error, record, text, stack, get_active_contexts())
         if self.first is None or (record is not None and self.first.record is record):  # We may have two factories.
             self.first = caught
@@ -131,10 +133,12 @@ def report_failure(error: BaseException | str | None = None) -> None:
     errors = current_errors.get()
     if errors is None or errors.task is None:
         return
-    if isinstance(error, BaseException):
-        errors.add(error, _get_stack())
-    else:
-        errors.add(None, _get_stack(), text="" if error is None else safe_str(error))
+    exception = error if isinstance(error, BaseException) else errors.get_handled_error()
+    text = "" if error is None or error is exception else safe_str(error)
+    if not errors.is_excluded(exception):
+        errors.add(exception, _get_stack(), text=text)
+    elif text:  # The description is of another failure, such as that of the clean-up.
+        errors.add(None, _get_stack(), text=text)
 
 
 class RecordFactory:

@@ -151,14 +151,14 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def create_attempt(self) -> Attempt:
         slot = self.delivery.slot if self.delivery else None
-        is_opted_in = self.type in self.consumer.opted_in_tasks
+        fails_on_logged_error = self.type in self.consumer.opted_in_tasks
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
         return Attempt(
             self.type,
             str(self.id),
             self.recovery,
             self.get_retries(),
-            is_opted_in,
+            fails_on_logged_error,
             excluded_errors,
             slot=slot,
             follows_delivery=self.follows_delivery,

@@ -49,7 +49,7 @@ class StartForm(VersionedActionForm):
         label=_("Accept logged errors"),
         help_text=_(
             "A Celery task that logs an error and returns is closed as Redelivered (unconfirmed) instead of held. "
-            "Tasks in fail_on_logged_error still fail."
+            "This accepts any error, even that of an outage. Tasks in fail_on_logged_error still fail."
         ),
         required=False,
     )

@@ -15,6 +15,7 @@ from deadletters.client import Subject, attributed, report_failure
 from deadletters.client.attempts import CAUGHT_WARNING, RESENT_WARNING, Attempt, ObservedTrace, Outcome, TraceResult
 from deadletters.client.capture import Options
 from deadletters.client.caught import RecordFactory
+from deadletters.client.error_classes import name_classes
 from deadletters.client.messages import Recovery, restart_task
 from deadletters.errors.fingerprints import compute_fingerprint
 
@@ -33,14 +34,20 @@ def app(monkeypatch):
 
 @pytest.fixture
 def run(app):
-    def run(function, *, is_opted_in=True, recovery=None, **options):
+    def run(function, *, fails_on_logged_error=True, recovery=None, excluded=(), **options):
         """Return the outcome that the main process receives, which is None for a plain success."""
 
         def body():
             return function()
 
         task = app.tasks[app.task(body, name=str(uuid4()), shared=False, **options).name]
-        attempt = Attempt(task.name, "id", recovery, is_opted_in=is_opted_in)
+        attempt = Attempt(
+            task.name,
+            "id",
+            recovery,
+            fails_on_logged_error=fails_on_logged_error,
+            excluded_errors=name_classes(excluded),
+        )
         trace = ObservedTrace(build_tracer(task.name, task, app=app), attempt, "")
         result = trace("id", [], {}, {"id": "id", "delivery_info": {}})
         return pickle.loads(pickle.dumps(result.outcome)) if isinstance(result, TraceResult) else None
@@ -91,9 +98,9 @@ def test_the_last_error_with_an_exception_is_the_failure(run):
     assert failure.detail == {"logger": "mail", "message": "Gave up: slow", "first error": "Cache missed"}
 
 
-@pytest.mark.parametrize("is_opted_in", [True, False])
-def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, is_opted_in):
-    outcome = run(lambda: (report_failure("No recipient"), send()), is_opted_in=is_opted_in)
+@pytest.mark.parametrize("fails_on_logged_error", [True, False])
+def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, fails_on_logged_error):
+    outcome = run(lambda: (report_failure("No recipient"), send()), fails_on_logged_error=fails_on_logged_error)
 
     assert (outcome.reason, outcome.failure.message) == ("failure_reported", "ReportedFailure: No recipient")
 
@@ -118,7 +125,7 @@ def test_arguments_are_formatted_only_for_a_letter_and_may_be_unprintable(run):
     def task():
         log.error("Cannot mail %s", Unprintable())
 
-    assert (run(task, is_opted_in=False), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
+    assert (run(task, fails_on_logged_error=False), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
     assert run(task).failure.message.startswith("LoggedError: Cannot mail %s <unprintable")
 
 
@@ -218,11 +225,11 @@ def ignore():
 def test_ignore_does_not_hide_the_error(run):
     assert run(ignore).reason == "error_logged"
     assert not run(ignore).has_returned  # So its recovery continues the workflow.
-    assert run(ignore, is_opted_in=False) == Outcome("IGNORED")
+    assert run(ignore, fails_on_logged_error=False) == Outcome("IGNORED")
 
 
 def test_a_recovery_that_logs_is_not_a_success_even_without_the_option(run):
-    outcome = run(send, is_opted_in=False, recovery=Recovery("token", "id"))
+    outcome = run(send, fails_on_logged_error=False, recovery=Recovery("token", "id"))
 
     assert (outcome.reason, outcome.has_returned) == ("recovery_logged_error", True)
 
@@ -260,3 +267,15 @@ def test_only_enclosing_blocks_add_their_subjects(run, fail):
 def test_the_option_must_be_a_list_of_names(value):
     with pytest.raises(ValueError, match="fail_on_logged_error"):
         Options(fail_on_logged_error=value)
+
+
+@pytest.mark.parametrize("handle", [lambda _: report_failure(), report_failure])
+def test_an_excluded_error_cannot_be_reported(run, handle):
+    assert run(lambda: send(handle), excluded=[OSError]) is None
+
+
+def test_a_failure_that_the_task_describes_is_kept_while_it_handles_an_excluded_error(run):
+    outcome = run(lambda: send(lambda _: report_failure("Could not refund")), excluded=[OSError])
+
+    assert "Could not refund" in outcome.failure.message
+    assert name_classes([OSError]).isdisjoint(outcome.error_classes)
