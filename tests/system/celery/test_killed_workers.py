@@ -18,7 +18,8 @@ from tests.system.celery.test_incidents import Project
 
 pytestmark = pytest.mark.slow
 
-SETUPS = [Setup(pool, reporting=route) for pool, route in product(DIMENSIONS["pool"], DIMENSIONS["reporting"])]
+POOLS = [*DIMENSIONS["pool"], "eventlet"]
+SETUPS = [Setup(pool, reporting=route) for pool, route in product(POOLS, DIMENSIONS["reporting"])]
 OPEN_LETTERS = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING)
 
 
