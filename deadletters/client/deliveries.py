@@ -182,7 +182,7 @@ class Deliveries:
 
     def store_crash_loop(self, values: dict[str, Any], deaths: list[str], payload: Any) -> bool:
         """Store a task that has reached the cap. Return True if it is on the disk, so that the broker may forget it."""
-        # The ID follows that of the last death, and stays the same if the acknowledgement is lost.
+        # The ID is derived from the last death's, so the record sorts after it and a redelivery repeats it.
         nanoseconds, _, suffix = deaths[-1].partition("-")
         warnings = [CRASH_LOOP_WARNING % len(deaths), *values["warnings"]]
         values = values | {"record_id": f"{int(nanoseconds) + 1}-{suffix}", "warnings": warnings}

@@ -115,7 +115,7 @@ class Reporter(threading.Thread):
             message = "Records that were not sent: %d in %s for the next worker, and %d lost with this worker's memory."
             log.error(message, count - spool.count_unwritten(), spool.directory, spool.count_unwritten())
 
-    def wait_for_losses(self) -> None:
+    def wait_until_lost_tasks_are_sent(self) -> None:
         """Wait briefly while newly found lost tasks are sent. In a crash loop, the next task kills this worker too."""
         deadline = self.worker.deliveries.last_loss + LOSS_WAIT_SECONDS
         while time.monotonic() < deadline and not self.problems and self.spool.has_records():
@@ -159,14 +159,15 @@ class Reporter(threading.Thread):
             self.worker.deliveries.collect(self.spool)
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
-        if self.spool.has_records():
-            if not self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2):
-                self.send_running()
-                # The acknowledgements of new recoveries would have to wait behind the rest.
-                self.capture.wakeup.set()
-                return False
-            self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
-        self.send_running()
+        try:
+            if self.spool.has_records():
+                if not self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2):
+                    # The acknowledgements of new recoveries would have to wait behind the rest.
+                    self.capture.wakeup.set()
+                    return False
+                self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
+        finally:
+            self.send_running()  # A dashboard that is too busy for failures still takes these.
         self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
         if self.are_all_refused_due:
             self.are_all_refused_due = False

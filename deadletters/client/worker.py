@@ -190,13 +190,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def revoked(self) -> bool:
         """Also keep a task out of the pool if it has reached `max_worker_deaths`."""
-        return bool(super().revoked()) or (may_be_redelivered(self.message) and self.check_deaths())
+        return bool(super().revoked()) or (may_be_redelivered(self.message) and self.apply_death_cap())
 
-    def check_deaths(self) -> bool:
+    def apply_death_cap(self) -> bool:
         """Look for deliveries of this task that died. Return True if it has therefore been stored and removed."""
         deliveries, cap = self.consumer.deliveries, self.consumer.capture.options.max_worker_deaths
         with _log_errors():
-            self.consumer.collect_losses()  # RabbitMQ redelivers as soon as another worker of this host dies.
+            self.consumer.report_lost_tasks()  # RabbitMQ redelivers as soon as another worker of this host dies.
             deaths = deliveries.deaths.read(self.key)
             self.follows_delivery |= bool(deaths)
             if (
@@ -495,13 +495,13 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             _call_before_shutdown(self.deliveries.begin_shutdown)
             self.reporter = Reporter(self.capture, self.dashboard, self)
             self.reporter.start()
-            self.reporter.wait_for_losses()
+            self.reporter.wait_until_lost_tasks_are_sent()
         return super().create_task_handler(*args, **kwargs)
 
-    def collect_losses(self) -> None:
+    def report_lost_tasks(self) -> None:
         self.deliveries.collect(self.capture.spool)
         if self.reporter:
-            self.reporter.wait_for_losses()
+            self.reporter.wait_until_lost_tasks_are_sent()
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         return super().call_soon(_mark_acknowledgement(callback), *args, **kwargs)

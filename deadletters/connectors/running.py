@@ -5,9 +5,11 @@ Silence alone proves nothing, because the dashboard may be the one that is down.
 """
 
 import json
+import socket
+import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
 from functools import cache
 from http import HTTPStatus
@@ -36,8 +38,8 @@ MAX_BYTES = 256 * 2**20
 """Both limits apply to the running records of each source together."""
 CHECK_INTERVAL = timedelta(seconds=20)
 MISSED_CHECKS = 4
-MAX_DOUBT = timedelta(days=1)
-"""After this, a check counts without evidence, because this process may have no route to the web server."""
+MAX_OUTAGE = timedelta(days=1)
+"""After a longer silence, a check counts without evidence, because this process may have no route to the web server."""
 ENDED_LIFETIME = timedelta(hours=1)
 """How long an ending waits for a record that it has overtaken."""
 TIMEOUT_SECONDS = 5
@@ -79,7 +81,7 @@ def find_lost_tasks(seconds: float = 5) -> bool:
     silent = running.filter(_IS_SILENT, source__in=list(connectors))
     # The margin allows for a check that starts late.
     due = silent.filter(missed_checks__lt=MISSED_CHECKS, checked_at__lt=Now() - CHECK_INTERVAL * 0.75)
-    is_recent = Q(reported_at__gt=Now() - MAX_DOUBT) | Exists(_WORKER.filter(last_seen_at__gt=Now() - MAX_DOUBT))
+    is_recent = Q(reported_at__gt=Now() - MAX_OUTAGE) | Exists(_WORKER.filter(last_seen_at__gt=Now() - MAX_OUTAGE))
     probe = cache(is_answering)
     for source, url in due.values_list("source").annotate(Max("url")):
         if not _can_report(connectors[source], url, probe):
@@ -119,7 +121,7 @@ def is_answering(url: str) -> bool:
         connection_class = HTTPSConnection if parts.scheme == "https" else HTTPConnection
         with closing(connection_class(parts.netloc, timeout=TIMEOUT_SECONDS)) as connection:
             connection.request("POST", parts.path, headers=headers)
-            with connection.getresponse() as response:
+            with _limit_time(connection.sock), connection.getresponse() as response:
                 if response.status == HTTPStatus.UNAUTHORIZED and response.getheader("WWW-Authenticate") == "Bearer":
                     return True
                 problem = f"status {response.status}"
@@ -127,6 +129,22 @@ def is_answering(url: str) -> bool:
         problem = type(error).__name__
     log.warning("dashboard_unreachable", url=url, error=problem)
     return False
+
+
+@contextmanager
+def _limit_time(peer: socket.socket) -> Iterator[None]:
+    """Disconnect after `TIMEOUT_SECONDS`. A socket's own timeout starts again with each byte that arrives."""
+
+    def disconnect() -> None:
+        with suppress(OSError):
+            peer.shutdown(socket.SHUT_RDWR)
+
+    timer = threading.Timer(TIMEOUT_SECONDS, disconnect)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 @transaction.atomic

@@ -24,7 +24,7 @@ from deadletters.core import wakeups
 from deadletters.models import DeadLetter, MessageSuccess, RecoveryOutcome, RecoveryStatus, TaskDelivery
 from queues.db import fetch_all
 
-MAX_DEATHS = 1_000
+MAX_EXAMINED = 1_000
 """The most deaths of one letter that are examined."""
 
 _CLOSED_STATUSES = {
@@ -114,7 +114,7 @@ def settle_letters(source: str, letter_ids: Collection[UUID]) -> None:
 def _get_final_state(deliveries: QuerySet[TaskDelivery]) -> str:
     """Return how the last of a letter's deliveries has ended, or "" if any of their deaths is not settled."""
     final_state = ""
-    for state, has_succeeded in deliveries.order_by("-started_at").values_list("state", _HAS_SUCCEEDED)[:MAX_DEATHS]:
+    for state, has_succeeded in deliveries.order_by("-started_at").values_list("state", _HAS_SUCCEEDED)[:MAX_EXAMINED]:
         if has_succeeded or state == "SUCCESS":  # That settles the earlier deaths too.
             return final_state or "SUCCESS"
         if not state:

@@ -9,6 +9,7 @@ import time
 from base64 import b64decode
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from celery import Celery
@@ -17,6 +18,7 @@ from kombu.message import Message
 from deadletters.client import journal
 from deadletters.client.capture import Capture, Options
 from deadletters.client.deliveries import Deliveries
+from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
 from deadletters.client.spool import create_record_id
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING
@@ -241,6 +243,20 @@ def test_option_keeps_running_tasks_off_the_dashboard(tmp_path):
     worker.begin_shutdown()
 
     assert list(worker.describe_running()) == []
+
+
+@pytest.mark.parametrize("error", [DashboardBusy, DashboardError])
+def test_running_tasks_are_copied_even_if_the_spool_cannot_be_sent(old, error):
+    delivery = old.start(age=60)
+    old.capture.add_success("other")
+    dashboard = Mock(send_records=Mock(side_effect=error("Not now.")))
+    worker = Mock(app=old.app, deliveries=old, get_queues=list, has_lost_broker=bool)
+
+    with pytest.raises(error):
+        Reporter(old.capture, dashboard, worker).communicate(is_last_pass=False)
+
+    copies = [record for call in dashboard.send_running.call_args_list for record in call.args[1]]
+    assert [record["record_id"] for record in copies] == [delivery.record_id]
 
 
 def test_request_that_the_pool_drops_is_erased(old):
