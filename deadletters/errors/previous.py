@@ -24,7 +24,8 @@ def list_previous_values(error_text: str | None, *, cause: str, reason: int, cus
         for chain, has_codes, has_frames in product((whole_chain, whole_chain[:1]), (True, False), (True, False)):
             signatures = []
             for exception in chain:
-                name = f"{exception.type.replace('<locals>.', '')} [{exception.code if has_codes else ''}]"
+                code = exception.code.partition(", ")[0]  # That release stored no other code beside an HTTP status.
+                name = f"{exception.type.replace('<locals>.', '')} [{code if has_codes else ''}]"
                 signatures.append([name, *exception.frames] if has_frames else [name])
             parts = [*signatures[0], *sorted(set(map(" ".join, signatures)))]
             keys.append("\n".join(parts if has_frames else [*parts, normalize_message(chain[0].message).key]))
