@@ -110,7 +110,8 @@ _ERROR_START = re.compile(
     r"""
       AADSTS\d{5,7}\b | \[ (?:Errno|WinError|SSL:) [ ] | <Response[ ] | \('Connection[ ]
     | (?:b')? \{ [ ]? \\?['"]
-      (?: ok['"]:[ ]?[Ff]alse | (?:errors?|error_description|detail) \\?['"]: [ ]? [\[{]*+ \\?['"]\w )
+      (?: ok['"]:[ ]?[Ff]alse
+        | (?:errors?|error_description|detail) \\?['"]: [\s\[{]*+ (?: \\?['"]\w | [Tt]rue | [1-9] ) )
     """,
     re.VERBOSE,
 )
