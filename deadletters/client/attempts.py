@@ -51,7 +51,7 @@ RETRY_NOT_SENT_WARNING = (
 REUSED_ID_WARNING = "Before it failed, the task sent itself again with the same ID. That message may do the work."
 RECOVERY_LOGGED_WARNING = (
     "A recovery of this task logged an error and returned, so the work may have been done. If the error is harmless, "
-    'choose "Accept logged errors" when you recover other letters of this task. Otherwise, add the task to '
+    'choose "Accept logged errors" when you recover other letters of this task. If it is real, add the task to '
     "fail_on_logged_error."
 )
 RESENT_WARNING = "The task sent another task with the same name. If that was a retry, it may do the work."

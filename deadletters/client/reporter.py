@@ -159,15 +159,19 @@ class Reporter(threading.Thread):
             self.worker.deliveries.collect(self.spool)
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
-        try:
-            if self.spool.has_records():
-                if not self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2):
-                    # The acknowledgements of new recoveries would have to wait behind the rest.
-                    self.capture.wakeup.set()
-                    return False
+        has_sent_all = True
+        if self.spool.has_records():
+            try:
+                has_sent_all = self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2)
+            except DashboardBusy:
+                self.send_running()  # A dashboard that is too busy for failures still takes these.
+                raise
+            if has_sent_all:
                 self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
-        finally:
-            self.send_running()  # A dashboard that is too busy for failures still takes these.
+        self.send_running()
+        if not has_sent_all:  # The acknowledgements of new recoveries would have to wait behind the rest.
+            self.capture.wakeup.set()
+            return False
         self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
         if self.are_all_refused_due:
             self.are_all_refused_due = False

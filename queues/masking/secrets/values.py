@@ -41,7 +41,7 @@ _EMPTY = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _PLAIN_WORD = re.compile(r"[A-Za-z][a-z']{0,14}|[A-Z]{1,15}|\d{1,3}")
-_ERROR_CLASS = re.compile(r"(?>[a-z_\d]++\.)*+(?!\w*\d\d)[A-Z][A-Za-z\d]{2,60}(?<!And)(?:Error|Exception)")
+_ERROR_CLASS = re.compile(r"(?>[a-z_\d]++\.)*+(?!\w*\d{4})[A-Z][A-Za-z\d]{2,60}(?<!And)(?:Error|Exception)")
 _COUNT_NAME = re.compile(r"tokens\W*+\Z", re.IGNORECASE)
 _COUNT = re.compile(r"\d[\d,.]{0,11}(?:/\w{1,9})?")
 _CHANGE_OF_CLASS = re.compile(r"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")

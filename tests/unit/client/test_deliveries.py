@@ -245,8 +245,8 @@ def test_option_keeps_running_tasks_off_the_dashboard(tmp_path):
     assert list(worker.describe_running()) == []
 
 
-@pytest.mark.parametrize("error", [DashboardBusy, DashboardError])
-def test_running_tasks_are_copied_even_if_the_spool_cannot_be_sent(old, error):
+@pytest.mark.parametrize(("error", "count"), [(DashboardBusy, 1), (DashboardError, 0)])
+def test_running_tasks_are_copied_to_a_busy_dashboard_but_wait_for_a_failing_one(old, error, count):
     delivery = old.start(age=60)
     old.capture.add_success("other")
     dashboard = Mock(send_records=Mock(side_effect=error("Not now.")))
@@ -256,7 +256,7 @@ def test_running_tasks_are_copied_even_if_the_spool_cannot_be_sent(old, error):
         Reporter(old.capture, dashboard, worker).communicate(is_last_pass=False)
 
     copies = [record for call in dashboard.send_running.call_args_list for record in call.args[1]]
-    assert [record["record_id"] for record in copies] == [delivery.record_id]
+    assert [record["record_id"] for record in copies] == [delivery.record_id] * count
 
 
 def test_request_that_the_pool_drops_is_erased(old):

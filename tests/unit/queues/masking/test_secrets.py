@@ -204,6 +204,7 @@ INNOCENT_TEXTS = [
     "auth: not_authed",
     "Could not load credentials: AccessDenied",
     "secret: ResourceNotFoundException",
+    "Could not load credentials: X509Error",
     "Couldn't read the database secret: VaultDown",
     "password: password_too_common",
     "password: This password is entirely numeric.",
