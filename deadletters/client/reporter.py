@@ -163,8 +163,9 @@ class Reporter(threading.Thread):
         if self.spool.has_records():
             try:
                 has_sent_all = self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2)
-            except DashboardBusy:
-                self.send_running()  # A dashboard that is too busy for failures still takes these.
+            except DashboardError:
+                # These need no spool, and a busy dashboard takes them. If they fail too, they are not the cause.
+                self.send_running(counts_failure=False)
                 raise
             if has_sent_all:
                 self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
@@ -188,7 +189,7 @@ class Reporter(threading.Thread):
             self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
         return is_last_pass
 
-    def send_running(self) -> None:
+    def send_running(self, *, counts_failure: bool = True) -> None:
         """Send the running tasks that are due, without delaying the next heartbeat for long."""
         deliveries, deadline = self.worker.deliveries, time.monotonic() + HEARTBEAT_SECONDS / 2
         records = (record | {"worker_id": self.worker_id} for record in deliveries.describe_running())
@@ -196,7 +197,7 @@ class Reporter(threading.Thread):
             try:
                 self.dashboard.send_running(self.status, batch)
             except Exception as error:
-                if not isinstance(error, DashboardBusy):
+                if counts_failure and not isinstance(error, DashboardBusy):
                     deliveries.count_report(batch, is_sent=False)
                 raise
             deliveries.count_report(batch, is_sent=True)

@@ -17,7 +17,7 @@ from kombu.message import Message
 
 from deadletters.client import journal
 from deadletters.client.capture import Capture, Options
-from deadletters.client.deliveries import Deliveries
+from deadletters.client.deliveries import MAX_REPORT_ATTEMPTS, Deliveries
 from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
 from deadletters.client.spool import create_record_id
 from deadletters.common import typed_json
@@ -245,18 +245,20 @@ def test_option_keeps_running_tasks_off_the_dashboard(tmp_path):
     assert list(worker.describe_running()) == []
 
 
-@pytest.mark.parametrize(("error", "count"), [(DashboardBusy, 1), (DashboardError, 0)])
-def test_running_tasks_are_copied_to_a_busy_dashboard_but_wait_for_a_failing_one(old, error, count):
+@pytest.mark.parametrize("error", [DashboardBusy, DashboardError])
+def test_running_task_is_offered_until_it_is_copied_while_the_spool_cannot_be_sent(old, error):
     delivery = old.start(age=60)
     old.capture.add_success("other")
-    dashboard = Mock(send_records=Mock(side_effect=error("Not now.")))
+    replies = [error("Not now.")] * MAX_REPORT_ATTEMPTS + [None]
+    dashboard = Mock(send_records=Mock(side_effect=error("Not now.")), send_running=Mock(side_effect=replies))
     worker = Mock(app=old.app, deliveries=old, get_queues=list, has_lost_broker=bool)
 
-    with pytest.raises(error):
-        Reporter(old.capture, dashboard, worker).communicate(is_last_pass=False)
+    for _ in range(len(replies) + 1):
+        with pytest.raises(error):
+            Reporter(old.capture, dashboard, worker).communicate(is_last_pass=False)
 
     copies = [record for call in dashboard.send_running.call_args_list for record in call.args[1]]
-    assert [record["record_id"] for record in copies] == [delivery.record_id] * count
+    assert [record["record_id"] for record in copies] == [delivery.record_id] * len(replies)
 
 
 def test_request_that_the_pool_drops_is_erased(old):
