@@ -167,9 +167,6 @@ def read_letters(
     letter_ids: Sequence[UUID], *, smallest_first: bool = False
 ) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
     """Yield the letters that exist, for `mask_letter`, or the error that reading one has caused. Few are in memory."""
-    if len(letter_ids) == 1:  # The sizes only divide letters into batches.
-        yield from _read_batch(letter_ids)
-        return
     columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
     size: Any = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
     batches: list[list[UUID]] = []
@@ -184,10 +181,11 @@ def read_letters(
             batch_bytes = stored_bytes
         batches[-1].append(letter_id)
     for batch in batches:
-        yield from _read_batch(batch)
+        yield from read_batch(batch)
 
 
-def _read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
+def read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
+    """Like `read_letters`, with one query, for letters that are known to fit in memory together."""
     fields = ("source_table", "message_type", "edited_version")
     rows = with_contents(DeadLetter.objects.filter(pk__in=letter_ids).only(*fields))
     try:
@@ -200,7 +198,7 @@ def _read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter |
             yield letter_ids[0], error
         else:
             for letter_id in letter_ids:
-                yield from _read_batch([letter_id])
+                yield from read_batch([letter_id])
         return
     for letter in filter(None, map(letters.get, letter_ids)):
         letter.error_text = letter.error_start

@@ -19,6 +19,7 @@ from deadletters.payloads.letters import (
     PARAMETERS,
     mask_column,
     mask_letter,
+    read_batch,
     read_letters,
     select_json,
     select_payload,
@@ -47,7 +48,11 @@ def load_letter_secrets(letter_ids: Collection[UUID], seconds: float = math.inf)
 
 def hide_secrets(letter_id: UUID, error: str) -> str:
     """Hide the secrets of one letter in any of its errors."""
-    return error and load_letter_secrets([letter_id])[letter_id].hide(error)
+    if not error:
+        return error
+    letter = dict(read_batch([letter_id])).get(letter_id)
+    secrets = mask_letter(letter).secrets if isinstance(letter, DeadLetter) else UNKNOWN_SECRETS
+    return secrets.hide(error)
 
 
 class LazySecrets:
