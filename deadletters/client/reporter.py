@@ -165,7 +165,8 @@ class Reporter(threading.Thread):
                 has_sent_all = self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2)
             except DashboardError:
                 # These need no spool, and a busy dashboard takes them. If they fail too, they are not the cause.
-                self.send_running(counts_failure=False)
+                with suppress(DashboardError):
+                    self.send_running(counts_failure=False)
                 raise
             if has_sent_all:
                 self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))

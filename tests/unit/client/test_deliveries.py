@@ -249,12 +249,12 @@ def test_option_keeps_running_tasks_off_the_dashboard(tmp_path):
 def test_running_task_is_offered_until_it_is_copied_while_the_spool_cannot_be_sent(old, error):
     delivery = old.start(age=60)
     old.capture.add_success("other")
-    replies = [error("Not now.")] * MAX_REPORT_ATTEMPTS + [None]
+    replies = [error("No copies.")] * MAX_REPORT_ATTEMPTS + [None]
     dashboard = Mock(send_records=Mock(side_effect=error("Not now.")), send_running=Mock(side_effect=replies))
     worker = Mock(app=old.app, deliveries=old, get_queues=list, has_lost_broker=bool)
 
     for _ in range(len(replies) + 1):
-        with pytest.raises(error):
+        with pytest.raises(error, match="Not now"):
             Reporter(old.capture, dashboard, worker).communicate(is_last_pass=False)
 
     copies = [record for call in dashboard.send_running.call_args_list for record in call.args[1]]
