@@ -79,7 +79,8 @@ def load_message_secrets(
     if not message_ids or source not in _MODELS:
         return secrets
     rows = _MODELS[source].objects.filter(pk__in=message_ids)
-    queued = rows.values_list("pk", "event_id" if source == PERSPECTIVES else "pk", "dead_letter_id")
+    # With F(), because Django 5.2.0 drops a repeated field name.
+    queued = rows.values_list("pk", F("event_id" if source == PERSPECTIVES else "pk"), "dead_letter_id")
     body_ids = {pk: body_id for pk, body_id, letter_id in queued if not letter_id}
     by_body = {}
     for body_id, found in _read_bodies(source, body_ids.values()):
