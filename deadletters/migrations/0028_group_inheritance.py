@@ -104,4 +104,6 @@ class Migration(migrations.Migration):
             index=models.Index(fields=["site", "version"], name="deadletters_fingerprints_site"),
         ),
         RunPostgreSQL("UPDATE deadletters_failure_groups SET upgraded_at = now()", migrations.RunSQL.noop),
+        # This view uses `site`, and Django 6 drops columns without CASCADE.
+        RunPostgreSQL(migrations.RunSQL.noop, "DROP VIEW IF EXISTS deadletters_possibly_held"),
     ]
