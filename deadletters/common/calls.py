@@ -32,17 +32,23 @@ class Argument(NamedTuple):
     value: Any
 
 
-def describe_parameters(function: Callable[..., Any], skip: int = 0) -> str:
-    """Return the names of a function's positional parameters after the first `skip`, or "" if they are unknown."""
+def read_signature(function: Callable[..., Any]) -> inspect.Signature | None:
+    """Return a function's signature, or None if it is unknown."""
     options: dict[str, Any] = {}
     if sys.version_info >= (3, 14):  # An annotation can name a class that only a type checker imports.
         from annotationlib import Format
 
         options["annotation_format"] = Format.FORWARDREF
     try:
-        parameters = list(inspect.signature(function, **options).parameters.values())
+        return inspect.signature(function, **options)
     except Exception:  # A callable object can run any code here.
-        return ""
+        return None
+
+
+def describe_parameters(function: Callable[..., Any], skip: int = 0) -> str:
+    """Return the names of a function's positional parameters after the first `skip`, or "" if they are unknown."""
+    signature = read_signature(function)
+    parameters = list(signature.parameters.values()) if signature else []
     prefixes = {"POSITIONAL_ONLY": "", "POSITIONAL_OR_KEYWORD": "", "VAR_POSITIONAL": "*"}
     names = [prefixes[each.kind.name] + each.name for each in parameters[skip:] if each.kind.name in prefixes]
     return get_parameters({"parameters": ", ".join(names)})

@@ -59,6 +59,7 @@ class Deployment:
         self.ledger.write("round", None, round=0)
         self.exits: list[int] = []
         self.is_stopped = False
+        self._earlier_workers: list[subprocess.Popen[bytes]] = []
 
         # The Redis backend is reached through a link, which an outage removes. A socket's path must be short.
         self._valkey_socket = Path(settings.CELERY_BROKER_URL.removeprefix("redis+socket://"))
@@ -88,9 +89,7 @@ class Deployment:
             **({"DJANGO_SETTINGS_MODULE": f"{__package__}.project.settings"} if setup.has_django else {}),
             **environment,
         }
-        self._client = self._start(
-            "client", f"{__package__}.project.client", stdin=subprocess.PIPE, stdout=subprocess.PIPE
-        )
+        self._client = self._start_client()
         self._worker = self._start_worker(variables)
 
     def call(self, command: str, *arguments: Any) -> Any:
@@ -177,16 +176,35 @@ class Deployment:
         self.stop_worker()
         self._worker, self.is_stopped = self._start_worker(), False
 
+    def upgrade(self, release: int = 2, *, is_rolling: bool = False, **variables: str) -> None:
+        """Deploy another release of `project.releases`. If it `is_rolling`, the previous worker keeps running."""
+        self._earlier_workers.append(self._worker)
+        if not is_rolling:
+            self.stop_worker()
+        count = self.count("ready")
+        self._environment["RELEASE"] = str(release)
+        self._worker, self.is_stopped = self._start_worker(variables), False
+        if not self.setup.is_remote:  # It publishes the recoveries.
+            self._client.communicate(timeout=TIMEOUT)
+            self._client = self._start_client()
+        eventually(lambda: self.count("ready") > count, "the new worker is ready")
+
+    def count(self, event: str) -> int:
+        return sum(record["event"] == event for record in self.ledger.read())
+
     def read_log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text(errors="replace")[-3_000:]
 
     def close(self) -> None:
-        for process in (self._worker, self._client):
+        for process in (self._worker, self._client, *self._earlier_workers):
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             with suppress(BrokenPipeError), process:
                 pass
         self._backend_link.unlink()
+
+    def _start_client(self) -> subprocess.Popen[bytes]:
+        return self._start("client", f"{__package__}.project.client", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def _start_worker(self, variables: dict[str, str] | None = None) -> subprocess.Popen[bytes]:
         options = f"--pool {self.setup.pool} --concurrency 3 --loglevel INFO --without-mingle --without-gossip"

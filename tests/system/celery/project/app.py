@@ -7,7 +7,7 @@ from celery import Celery, signals
 from tests.system.celery.project import settings
 from tests.system.celery.project.settings import SETUP
 
-app = Celery("shop", include=[f"{__package__}.tasks", f"{__package__}.recording"])
+app = Celery("shop", include=[f"{__package__}.{name}" for name in ("tasks", "releases", "recording")])
 app.config_from_object("django.conf:settings" if SETUP.has_django else settings, namespace="CELERY")
 app.set_default()
 

@@ -14,6 +14,7 @@ PROJECT = json.loads(os.environ["TEST_PROJECT"])
 SETUP = Setup(*PROJECT["setup"])
 NAME = PROJECT["name"]
 DIRECTORY = Path(PROJECT["directory"])
+RELEASE = int(os.environ.get("RELEASE", "1"))
 
 SECRET_KEY = NAME
 USE_TZ = True

@@ -1,0 +1,121 @@
+"""Fit a stored call to the signature that its task has now. See `common.calls` for the stored names."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from inspect import Parameter, Signature
+from typing import Any
+
+from celery import Task
+
+from deadletters.common.calls import describe_parameters, name_positions, read_signature
+
+_TRANSPARENT_PACKAGES = ("celery", "contextlib", "sentry_sdk")
+"""Their wrappers pass on exactly the arguments that they get."""
+_MAX_WRAPPERS = 50
+
+
+class SignatureChanged(ValueError):
+    """A call does not fit its task with certainty. The message names parameters, but never their values."""
+
+
+def bind_call(
+    task: Task, parameters: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, prepended: int = 0
+) -> tuple[list[Any], dict[str, Any]]:
+    """Return arguments that give each value to the parameter that had it when the names were stored.
+
+    Args:
+        task: The task as it is now.
+        parameters: The stored names. Without any, the call is returned unchanged.
+        args: The positional arguments. They stay positional where that is possible.
+        kwargs: The keyword arguments.
+        prepended: The number of results that Celery has yet to put in front of `args`.
+
+    Raises:
+        SignatureChanged: The task must not be called.
+    """
+    stored, current = parameters.partition(";")[0], describe_parameters(task.run)
+    if not stored or (signature := read_signature(task.run)) is None:
+        return list(args), dict(kwargs)
+    old, new, wrappers = stored.split(", "), current.split(", "), list(_find_wrappers(task))
+    try:
+        positions, keywords = layout = _arrange(old, new, signature, prepended, len(args))
+        if wrappers and new[: len(old)] != old:
+            # A wrapper may supply the first parameters itself, in which case the arguments belong to later names.
+            unused = [name for name in old[prepended + len(args) :] if name not in kwargs]
+            offsets = range(prepended + 1, prepended + len(unused) + 1) if prepended or args else ()
+            if any(_arrange(old, new, signature, offset, len(args)) != layout for offset in offsets) or (
+                positions != list(range(len(args))) and any(wrappers)
+            ):
+                raise SignatureChanged("A decorator or base class may add or remove arguments.")
+        for name in kwargs:
+            if name in old:
+                _check_keyword(signature, name)
+            if name in keywords:
+                raise SignatureChanged(f'The call has two values for "{name}".')
+        # A wrapper may have supplied these all along. The names of keyword-only parameters are not stored.
+        supplied = [name for name in signature.parameters if name in old or name not in new]
+        _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied if wrappers else None)
+    except SignatureChanged as error:
+        change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
+        raise SignatureChanged(f"The task {task.name} {change}. {error}") from None
+    return [args[index] for index in positions], {name: args[index] for name, index in keywords.items()} | dict(kwargs)
+
+
+def _arrange(
+    old: list[str], new: list[str], signature: Signature, offset: int, count: int
+) -> tuple[list[int], dict[str, int]]:
+    """Return the indexes of the arguments to pass by position and by keyword. `offset` other values precede them."""
+    names, new_names = (name_positions(", ".join(each), offset + count) for each in (old, new))
+    if all(a in (b, "") or a[0] == b[:1] == "*" for a, b in zip(names, new_names, strict=True)):
+        return list(range(count)), {}
+    if not all(name.isidentifier() for name in names):
+        raise SignatureChanged("Some arguments have no names.")
+    if names[:offset] != new_names[:offset]:
+        raise SignatureChanged("Its first arguments may come from an earlier task, a decorator or a base class.")
+    keywords = {name: index for index, name in enumerate(names[offset:])}
+    positions = []
+    for name in new[offset:]:
+        if name not in keywords:
+            break
+        positions.append(keywords.pop(name))
+    for name in keywords:
+        _check_keyword(signature, name)
+    return positions, keywords
+
+
+def _check_keyword(signature: Signature, name: str) -> None:
+    """Require a parameter for a keyword. **kwargs would swallow the value of a renamed parameter."""
+    if name not in signature.parameters:
+        raise SignatureChanged(f'It has no parameter "{name}".')
+    if signature.parameters[name].kind not in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
+        raise SignatureChanged(f'"{name}" cannot be passed by name.')
+
+
+def _check_fit(signature: Signature, count: int, keywords: Collection[str], supplied: Collection[str] | None) -> None:
+    """Refuse a call that would raise TypeError. If the task has wrappers, `supplied` names what they may add."""
+    for index, (name, parameter) in enumerate(signature.parameters.items()):
+        is_variable = parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        is_given = name in keywords or (index < count and parameter.kind is not Parameter.KEYWORD_ONLY)
+        if parameter.default is Parameter.empty and not (is_variable or is_given or name in (supplied or ())):
+            raise SignatureChanged(f'The call has no value for "{name}".')
+    if supplied is None:
+        # Libraries carry context in private keywords, which their signal handlers remove.
+        names = [name for name in keywords if not str(name).startswith("_")]
+        try:
+            signature.bind_partial(*range(count), **dict.fromkeys(names))
+        except TypeError as error:
+            raise SignatureChanged(f"Python would raise TypeError: {error}.") from None
+
+
+def _find_wrappers(task: Task) -> Iterator[bool]:
+    """For each function that may change the task's arguments, yield whether it takes any by position for itself."""
+    if type(task).before_start is not Task.before_start:
+        yield False
+    calls = [vars(cls)["__call__"] for cls in type(task).__mro__ if "__call__" in vars(cls)]
+    for index, function in enumerate([task.run, *calls]):
+        for _ in range(_MAX_WRAPPERS):
+            wrapped, code = getattr(function, "__wrapped__", None), getattr(function, "__code__", None)
+            module = getattr(function, "__globals__", {}).get("__name__", "")  # `wraps` overwrites `__module__`.
+            if (wrapped or index) and module.partition(".")[0] not in _TRANSPARENT_PACKAGES:
+                yield bool(code and set(code.co_varnames[: code.co_argcount]) - {"self", "task"})
+            if (function := wrapped) is None:
+                break

@@ -1,0 +1,117 @@
+"""Fitting a stored call to a task whose signature has changed."""
+
+from functools import wraps
+
+import pytest
+from celery import Celery, Task
+
+from deadletters.client.binding import SignatureChanged, bind_call
+
+
+def create_task(signature, wrap=lambda function: function, **options):
+    namespace = {"__name__": __name__}
+    exec(f"def run({signature}): return locals()", namespace)
+    return Celery(set_as_current=False, fixups=[]).task(shared=False, lazy=False, **options)(wrap(namespace["run"]))
+
+
+def pass_on(function):
+    return wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+
+def inject(function):
+    return wraps(function)(lambda *args, **kwargs: function("db", *args, **kwargs))
+
+
+def consume(function):
+    return wraps(function)(lambda tenant, *args, **kwargs: function(*args, **kwargs))
+
+
+class Injecting(Task):
+    def __call__(self, *args, **kwargs):
+        return self.run("db", *args, **kwargs)
+
+
+@pytest.mark.parametrize(
+    ("stored", "signature", "args", "kwargs", "expected"),
+    [
+        ("a, b", "a, b", [1, 2], {}, ([1, 2], {})),
+        ("a, b", "a, b, c=0", [1, 2], {}, ([1, 2], {})),
+        ("a, b", "a, c=0, b=0", [1, 2], {}, ([1], {"b": 2})),
+        ("a, b", "a, c, b", [1, 2], {"c": 3}, ([1], {"b": 2, "c": 3})),
+        ("a, b", "b, a, /", [1, 2], {}, ([2, 1], {})),
+        ("a, b", "b, a", [1], {"b": 2}, ([], {"a": 1, "b": 2})),
+        ("a, b", "*, a, b", [1, 2], {}, ([], {"a": 1, "b": 2})),
+        ("a, b", "a, *rest, b", [1, 2], {}, ([1], {"b": 2})),
+        ("a, b", "a", [1], {}, ([1], {})),
+        ("a", "a, b", [1, 2], {}, ([1, 2], {})),
+        ("a, *rest", "a, *others", [1, 2, 3], {}, ([1, 2, 3], {})),
+        ("a", "a", [1], {"_schema": 2}, ([1], {"_schema": 2})),
+        ("", "b", [1, 2], {}, ([1, 2], {})),
+        ("; other(a)", "b", [1], {}, ([1], {})),
+    ],
+)
+def test_each_value_keeps_its_name(stored, signature, args, kwargs, expected):
+    assert bind_call(create_task(signature), stored, args, kwargs) == expected
+
+
+@pytest.mark.parametrize(
+    ("stored", "signature", "args", "kwargs"),
+    [
+        ("a, b", "a, c", [1, 2], {}),
+        ("a, b", "a", [1, 2], {}),
+        ("a, b", "a, c=0, **others", [1, 2], {}),
+        ("a, b", "a, c=0, **others", [1], {"b": 2}),
+        ("a, b", "a, *b", [1, 2], {}),
+        ("a, b", "a, *b", [1], {"b": 2}),
+        ("a, b", "*args, **kwargs", [1, 2], {}),
+        ("a, b", "a, c=0, b=0, /, **others", [1, 2], {}),
+        ("a, b", "a, b=0, /, **others", [1], {"b": 2}),
+        ("a, b", "a, b, c", [1, 2], {}),
+        ("a, b", "a, b, *, c", [1, 2], {}),
+        ("a, b", "a, b", [1], {}),
+        ("a", "a", [1], {"b": 2}),
+        ("a, b", "a, c=0, b=0", [1, 2], {"b": 3}),
+        ("a, b", "a, c=0, b=0", [1, 2, 3], {}),
+        ("a, *rest", "a, b=0, *rest", [1, 2], {}),
+    ],
+)
+def test_uncertain_call_is_refused_without_quoting_its_values(stored, signature, args, kwargs):
+    with pytest.raises(SignatureChanged, match=r"^\D+$"):
+        bind_call(create_task(signature), stored, args, kwargs)
+
+
+@pytest.mark.parametrize("options", [{}, {"autoretry_for": [OSError]}, {"pydantic": True}])
+@pytest.mark.parametrize("bind", [False, True])
+def test_celerys_own_wrappers_leave_no_doubt(options, bind):
+    task = create_task("self, " * bind + "a, new=0, b=0, c=0", bind=bind, **options)
+
+    args, kwargs = bind_call(task, "a, b, c", [1, 2], {})
+
+    assert task(*args, **kwargs).items() >= {"a": 1, "new": 0, "b": 2}.items()
+
+
+def test_decorated_task_is_bound_if_the_call_leaves_no_room_for_other_arguments():
+    task = create_task("a, new=0, b=0", pass_on)
+
+    assert bind_call(task, "a, b", [1, 2], {}) == bind_call(task, "a, b", [1], {"b": 2}) == ([1], {"b": 2})
+
+
+@pytest.mark.parametrize("options", [{"wrap": inject}, {"base": Injecting}])
+def test_injected_argument_matters_only_if_parameters_have_moved(options):
+    for signature in ("db, a, b=0", "db, a, b, new=0", "db, a, b, *, injected"):
+        assert bind_call(create_task(signature, **options), "db, a, b", [1, 2], {}) == ([1, 2], {})
+    for signature in ("db, a, new=0, b=0", "db, b, a", "db, a, b, new"):
+        with pytest.raises(SignatureChanged):
+            bind_call(create_task(signature, **options), "db, a, b", [1, 2], {})
+
+
+def test_argument_that_a_decorator_takes_is_not_moved():
+    assert bind_call(create_task("a, b=0", consume), "a, b", [1, 2, 3], {}) == ([1, 2, 3], {})
+    with pytest.raises(SignatureChanged):
+        bind_call(create_task("b=0, a=0", consume), "a, b", [1, 2], {})
+
+
+def test_result_of_an_earlier_task_must_stay_first():
+    assert bind_call(create_task("a, new=0, b=0"), "a, b", [2], {}, prepended=1) == ([], {"b": 2})
+    with pytest.raises(SignatureChanged):
+        bind_call(create_task("b, a"), "a, b", [2], {}, prepended=1)
