@@ -141,7 +141,7 @@ class Record(bodies.Report):
     """One report of a worker. The protocol's reference lists the fields of each kind."""
 
     record_id = CharField(help_text="Unique among the source's records, and the same whenever the record is sent.")
-    kind = ChoiceField(["failure", "receipt", "success", "running", "ended", "acknowledgement"])
+    kind = ChoiceField(["failure", "receipt", "refusal", "success", "running", "ended", "acknowledgement"])
     id = CharField(required=False, allow_null=True, help_text="The sender's id for the message.")
     type = CharField(required=False)
     destination = CharField(required=False, allow_null=True, help_text="The queue for which it can be claimed.")
@@ -155,6 +155,8 @@ class Record(bodies.Report):
     parameters = CharField(required=False, help_text="The names of a task's positional arguments: `user, *rest`.")
     succeeded_at = serializers.DateTimeField(required=False)
     worker_id = UUIDField(required=False)
+    code = CharField(required=False)
+    text = CharField(required=False, help_text="Why a recovery was refused, and what to do.")
     running_id = CharField(required=False)
     state = ChoiceField(ENDED_STATES, required=False)
     claim_id = UUIDField(required=False)

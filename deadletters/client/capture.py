@@ -266,6 +266,11 @@ class Capture:
         self.spool.add({"kind": "receipt", "token": token, "type": task_name, "succeeded_at": now})
         self.wakeup.set()
 
+    def add_refusal(self, *, task_name: str, token: str, code: str, text: str) -> None:
+        """Record that a recovered task was discarded before it ran. `text` tells an operator what to do."""
+        self.spool.add({"kind": "refusal", "token": token, "type": task_name, "code": code, "text": text})
+        self.wakeup.set()
+
     def add_success(self, task_id: str) -> None:
         """Record that a task has succeeded after a redelivery. Another delivery may have a letter."""
         self.spool.add({"kind": "success", "id": task_id, "succeeded_at": datetime.now(UTC).isoformat()})

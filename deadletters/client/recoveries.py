@@ -15,6 +15,7 @@ from deadletters.common.tokens import TOKEN_HEADER
 
 _DROPPED_HEADERS = ("CC", "BCC", "x-deduplication-header", "redelivered")
 _DROPPED_PROPERTIES = ("expiration", "DelaySeconds", "MessageDeduplicationId")
+_ADVICE = "Correct that, or choose another destination."
 
 Route = tuple[Exchange, str]
 """An exchange and a routing key."""
@@ -98,9 +99,9 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
             if number:
                 raise PublishUnconfirmed(f"The task was sent to only some of its queues: {error}") from error
             if isinstance(error, DestinationMissing):
-                raise Unpublishable(f'There is no queue "{message.destination}" on the broker.') from error
+                raise Unpublishable(f'There is no queue "{message.destination}" on the broker. {_ADVICE}') from error
             if isinstance(error, ChannelError | Unpublishable):
-                raise Unpublishable(f"The broker refused the message: {error}") from error
+                raise Unpublishable(f"The broker refused the message: {error}. {_ADVICE}") from error
             raise
 
 

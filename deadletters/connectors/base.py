@@ -106,6 +106,14 @@ class Receipt:
     type: str = ""
 
 
+class Refusal(NamedTuple):
+    """A consumer's report that it has discarded a redelivered message without running it. `text` says what to do."""
+
+    token: str
+    code: str
+    text: str
+
+
 class Success(NamedTuple):
     """A message that succeeded without a token. The time is from the clock of `ImportedMessage.failed_at`."""
 
@@ -141,6 +149,7 @@ class Batch:
 
     messages: Sequence[ImportedMessage] = ()
     receipts: Sequence[Receipt | str] = ()
+    refusals: Sequence[Refusal] = ()
     successes: Sequence[Success | str] = ()
     endings: Sequence[Ending] = ()
     cursor: Any = None

@@ -229,6 +229,9 @@ def _find_forwarded(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
 
 def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping[UUID, Secrets]]) -> dict[str, Any]:
     text = message.failure.text if message.failure else None
+    summary = None
+    if message.failure and message.source == OUTBOX:
+        summary = message.failure.message.removeprefix("Terminal: ")
     custom_key = message.failure.detail.get(CUSTOM_KEY) if message.failure else None
     fingerprint = compute_fingerprint(
         text,
@@ -243,6 +246,7 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "source_id": str(message.source_id),
         "failure_reason": int(message.reason),
         "error_text": text,
+        "summary": summary,
         "failure_detail": message.failure.structure() if message.failure else None,
         "cause": str(message.cause),
         "last_reported_error": message.last_reported,

@@ -323,6 +323,17 @@ class DeadLetter(models.Model):
         return self.origin.get("unrecoverable_reason") or gettext("Its source did not record a destination.")
 
     @property
+    def refusal(self) -> str:
+        """Why the last recovery could not be sent or run, or an empty string. Not masked."""
+        return str(self.origin["refusal"]["text"]) if self.origin and self.refusal_code else ""
+
+    @property
+    def refusal_code(self) -> str:
+        """The consumer's code for `refusal`, or the `Cause` for which sending ended."""
+        is_delivered = self.recovery_status in (RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED)
+        return "" if is_delivered else str((self.origin or {}).get("refusal", {}).get("code", ""))
+
+    @property
     def worker_name(self) -> str:
         """The Celery worker that reported the latest failure, or an empty string if none did. Not masked."""
         origin = self.origin or {}
@@ -383,6 +394,7 @@ class RecoveryOutcome(models.TextChoices):
     FAILED_DIFFERENTLY = "failed_differently", gettext_lazy("Failed differently")
     TIMED_OUT = "timed_out", gettext_lazy("Timed out")
     SKIPPED = "skipped", gettext_lazy("Skipped")
+    REFUSED = "refused", gettext_lazy("Not completed")
 
 
 class Occurrence(models.Model):

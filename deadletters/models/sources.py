@@ -115,6 +115,7 @@ class SourceWorker(models.Model):
         worker_id: Chosen by the worker each time that it starts.
         name: For display, such as "celery@host".
         destinations: The queues for which it claims recoveries.
+        routes: The queue to which its code sends each task.
         brokers: The addresses of its broker, without credentials.
         spool_id: The same for all workers that use one spool, or "" if it is unknown.
         spooled: Records that are waiting to be sent.
@@ -132,6 +133,7 @@ class SourceWorker(models.Model):
     name = models.TextField(db_default="")
     build = models.TextField(db_default="")
     destinations = ArrayField(models.TextField(), default=list)
+    routes = models.JSONField(db_default=models.Value({}, models.JSONField()))
     brokers = ArrayField(models.TextField(), default=list)
     spool_id = models.TextField(db_default="")
     spooled = models.BigIntegerField(db_default=0)

@@ -31,6 +31,7 @@ class Decision(StrEnum):
     MANUAL = "manual"  # It has no automatic policy.
     HAS_WARNINGS = "has_warnings"  # An operator must read them first.
     EXHAUSTED = "exhausted"  # It has no recoveries left, but an operator has opened it.
+    REFUSED = "refused"  # Its last recovery could not be sent or run.
     UNSUPPORTED = "unsupported"  # Its message cannot be sent.
     INACTIVE = "inactive"  # It is being recovered, or is already closed.
 

@@ -120,6 +120,7 @@ LETTER = Shape(
     event_version=Integer(null=True),
     error=Text("contents.error", null=True),
     warnings=List(Masked(), DeadLetter.get_warnings, help_text="Read these before recovering the letter."),
+    refusal=Masked(help_text="Why the last recovery could not be sent or run, or an empty string."),
     is_expected=Boolean(lambda letter: bool(letter.is_expected), help_text="The task lists the error in `throws`."),
     detail=JSONText("masked_detail", null=True),
     subjects=List(Nested(LETTER_SUBJECT), detail.get_subjects),

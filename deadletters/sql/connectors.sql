@@ -177,7 +177,7 @@ BEGIN
                metadata = CASE WHEN NOT m.keeps_message THEN deadletters_merge_workflow_sent(m.metadata, l.metadata)
                                ELSE deadletters_merge_workflow_sent(l.metadata, m.metadata) END
                           || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
-               origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
+               origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin - 'refusal' END || m.stamp
                         || deadletters_merge_warnings(l.origin, m.origin) || deadletters_get_worker(m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
                                 ELSE '{}' END,

@@ -149,15 +149,9 @@ BEGIN
                       {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes,
                       -- A canary was limited to one attempt; the letter keeps the message's own limit.
                       {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
-                                           ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END
-                WHERE l.origin IS NULL
-               UNION ALL
-               -- The outbox row of an imported letter only refers to it, so the letter keeps its message.
-               SELECT l.source_table, l.source_id, l.stream_id, l.message_type, l.destination, l.perspective_name,
-                      l.envelope, l.metadata, l.envelope_raw, l.envelope_bytes, NULL
-                WHERE l.origin IS NOT NULL),
+                                           ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END),
            failure_reason = m.failure_reason, error_text = m.error_text, error_line = deadletters_error_line(m.error_text),
-           source_reason = NULL,  -- This failure is that of a queue, even for an imported letter.
+           source_reason = NULL,
            failure_detail = m.failure_detail, cause = m.cause, attempts_when_dlq = m.attempts, delays_when_dlq = g.delays,
            error_fingerprint = m.fingerprint, error_fingerprint_version = m.fingerprint_version,
            fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_by = p_instance_id,
@@ -198,12 +192,37 @@ BEGIN
         AND l.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}};
 END $$;
 
+-- Ends the recoveries of imported letters, whose outbox rows only refer to them. See deadletters_refuse.
+--
+-- Returns {message id: letter id} for these rows. The caller has locked the messages and their letters.
+CREATE FUNCTION deadletters_refuse_{{work}}(p_moves jsonb, p_message_ids uuid[], p_now timestamptz) RETURNS jsonb
+LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_letters jsonb;
+    v_refusals jsonb;
+BEGIN
+    SELECT jsonb_object_agg(m.source_id, w.dead_letter_id), jsonb_agg(jsonb_build_object(
+               'token_id', t.id, 'code', coalesce(m.cause, 'operator'),
+               'text', coalesce(nullif(m.summary, ''), nullif(m.error_text, ''), 'No reason was recorded.')))
+      INTO v_letters, v_refusals
+      FROM jsonb_to_recordset(p_moves) AS m(source_id uuid, cause text, summary text, error_text text)
+     CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) w
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = w.dead_letter_id LIMIT 1) l
+      LEFT JOIN LATERAL deadletters_get_token(w.dead_letter_id, w.cycle) t ON true
+     WHERE m.source_id = ANY (p_message_ids) AND l.origin IS NOT NULL;
+    IF v_refusals IS NOT NULL THEN
+        PERFORM deadletters_refuse(v_refusals, false, p_now);
+    END IF;
+    RETURN coalesce(v_letters, '{}');
+END $$;
+
 -- Dead-letters messages of {{work}} in the caller's transaction. Each message is replaced by a letter. A message that
 -- already has a letter reopens it, which ends any recovery as failed.
 --
 -- p_moves: array of objects with these keys:
 --     source_id, failure_reason, error_text, failure_detail, cause, last_reported_error, fingerprint,
 --     fingerprint_version: the message and its failure.
+--     summary: the error without its traceback, in case it becomes the refusal of an imported letter.
 --     dead_letter_id: the id for a new letter. Another is generated if it is in use.
 --     attempts: the total number of attempts. Defaults to the row's.
 --     include_stored_error: add the error and detail that the row has stored.
@@ -222,6 +241,7 @@ DECLARE
     v_proposed_ids uuid[];
     v_letters uuid[];
     v_blocking uuid[];
+    v_refused jsonb := '{}';
     v_moves jsonb;
 BEGIN
     SELECT array_agg(m.source_id), array_agg(m.dead_letter_id) INTO v_message_ids, v_proposed_ids
@@ -233,7 +253,11 @@ BEGIN
         RETURN;
     END IF;
 
-    v_moves := deadletters_complete_moves_{{work}}(p_moves, v_message_ids, v_letters);
+    IF '{{work}}' = 'wh_outbox' AND cardinality(v_letters) > 0 THEN
+        v_refused := deadletters_refuse_{{work}}(p_moves, v_message_ids, p_now);
+    END IF;
+    v_moves := coalesce(deadletters_complete_moves_{{work}}(
+        p_moves, ARRAY(SELECT id FROM unnest(v_message_ids) AS id WHERE NOT v_refused ? id::text), v_letters), '[]');
     PERFORM deadletters_create_letters_{{work}}(v_moves, p_instance_id, p_generation, p_now);
     IF cardinality(v_letters) > 0 THEN
         PERFORM deadletters_reopen_letters_{{work}}(v_moves, p_instance_id, p_generation, p_now);
@@ -247,5 +271,6 @@ BEGIN
     -- The delete trigger has counted the messages as removed.
     INSERT INTO queues_counter_deltas (source, dead_lettered, removed)
     VALUES ('{{work}}', cardinality(v_message_ids), -cardinality(v_message_ids));
-    RETURN QUERY SELECT * FROM jsonb_to_recordset(v_moves) AS m(source_id uuid, dead_letter_id uuid);
+    RETURN QUERY SELECT * FROM jsonb_to_recordset(v_moves) AS m(source_id uuid, dead_letter_id uuid)
+                 UNION ALL SELECT key::uuid, value::uuid FROM jsonb_each_text(v_refused);
 END $$;

@@ -37,7 +37,7 @@ $$;
 -- does not exist. Takes no locks.
 --
 -- restriction: NULL if automatic recovery is allowed. Otherwise the first that applies of 'given_up', 'held',
---     'group_held', 'has_warnings', 'awaits_build', 'muted' and 'awaits_group'. "Retry now" overrides all but warnings.
+--     'group_held', 'has_warnings', 'refused', 'awaits_build', 'muted' and 'awaits_group'. "Retry now" overrides all but warnings.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
 -- muted_until: the end of the letter's mute or its group's, whichever is later.
@@ -52,6 +52,7 @@ LANGUAGE sql STABLE AS $$
            WHEN (l.origin ? 'warnings' OR l.recoveries_total > 0)
                 AND cardinality(deadletters_get_warnings(l.dead_letter_id)) > 0 THEN 'has_warnings'
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
+           WHEN l.origin ? 'refusal' THEN 'refused'
            WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
                 SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
                  WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
@@ -249,7 +250,7 @@ BEGIN
                d.dead_letter_id, d.source_table, d.message_type, d.cause, d.failure_reason, d.recovery_attempts,
                -- The cooldown starts with the import, so that an old backlog is not sent back at once.
                greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz), p_policies) p
-               -- An imported letter has another cause only if its redelivery failed. An operator must look at that.
+               -- An imported letter has another cause only if version 0.1.0 failed to send it. An operator must look at that.
                ON d.origin IS NULL OR d.cause = 'imported'
     LOOP
         dead_letter_id := l.dead_letter_id;

@@ -85,7 +85,8 @@ BEGIN
                   AND CASE i.state
                       WHEN 'failed_again' THEN l.current_item_id = i.item_id
                       WHEN 'failed_differently'
-                          THEN l.current_item_id = i.item_id AND l.cause IN ('attempts_exhausted', 'imported')
+                          THEN l.current_item_id = i.item_id
+                               AND coalesce(l.origin #>> '{refusal, code}', l.cause) IN ('attempts_exhausted', 'imported')
                       ELSE l.cycle = i.cycle AND EXISTS (SELECT FROM deadletters_blocking_letter(l)) END
                   AND (v_run.kind <> 'manual' OR NOT EXISTS (
                        SELECT FROM deadletters_operator_actions a

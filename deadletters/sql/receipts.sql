@@ -71,6 +71,50 @@ BEGIN
     RETURN v_count;
 END $$;
 
+-- Ends recoveries of imported letters that could not be sent, or that their consumer refused to run.
+--
+-- This is not a failure of the message, so the letter keeps its error and group. It is opened with the refusal in its
+-- origin, which stops automatic recovery. It does not change if it has been recovered, or sent again.
+--
+-- p_refusals: array of {token_id, code, text}. A token that already has an outcome is ignored.
+-- p_is_from_consumer: the refusal is the outcome of a message that has arrived.
+-- Locks: letters in id order, then tokens, occurrences and items.
+CREATE FUNCTION deadletters_refuse(p_refusals jsonb, p_is_from_consumer boolean, p_now timestamptz DEFAULT clock_timestamp())
+RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_tokens bigint[] := ARRAY(SELECT r.token_id FROM jsonb_to_recordset(p_refusals) AS r(token_id bigint));
+    v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
+    v_refusal jsonb;
+    v_token deadletters_recovery_tokens;
+BEGIN
+    PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
+    FOR v_refusal IN SELECT jsonb_array_elements(p_refusals) LOOP
+        UPDATE deadletters_recovery_tokens t SET failed_at = CASE WHEN p_is_from_consumer THEN p_now END
+         WHERE t.id = (v_refusal ->> 'token_id')::bigint AND num_nonnulls(t.failed_at, t.confirmed_at) = 0
+        RETURNING * INTO v_token;
+        CONTINUE WHEN NOT FOUND;
+
+        UPDATE wh_dead_letters l
+           SET origin = l.origin || jsonb_build_object('refusal', v_refusal - 'token_id'),
+               recovery_status = CASE WHEN l.recovery_status IN ({{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.REDELIVERED}})
+                                      THEN {{RecoveryStatus.PENDING}} ELSE l.recovery_status END,
+               cycle = greatest(l.cycle, v_token.cycle), row_version = l.row_version + 1
+         WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
+           AND NOT EXISTS (SELECT FROM deadletters_recovery_tokens t
+                            WHERE t.dead_letter_id = v_token.dead_letter_id AND t.id + 0 > v_token.id);
+        IF FOUND THEN
+            UPDATE deadletters_occurrences o SET outcome = 'refused', recovery_ended_at = p_now
+             WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number
+               AND o.recovery_sent_at IS NOT NULL;
+        END IF;
+        UPDATE deadletters_recovery_items i
+           SET state = 'failed_differently', reason = 'refused', ended_at = p_now, delayed_until = NULL
+         WHERE i.item_id = v_token.item_id
+           AND (i.state IN ('sent', 'timed_out', 'redelivered') AND i.cycle < v_token.cycle) IS TRUE;
+    END LOOP;
+    PERFORM deadletters_apply_policies(v_letters, p_now);
+END $$;
+
 -- Returns true if a letter's message has failed after the success that a token confirms.
 --
 -- A receipt without a time counts as later than the failures of its own token, and earlier than those of later tokens.

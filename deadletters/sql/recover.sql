@@ -165,6 +165,7 @@ BEGIN
     UPDATE wh_dead_letters l
        SET recovery_status = {{RecoveryStatus.RECOVERING}}, recoveries_total = l.recoveries_total + 1,
            last_recovery_at = p_now,
+           origin = CASE WHEN l.origin ? 'refusal' THEN l.origin - 'refusal' ELSE l.origin END,
            recovery_attempts = l.recovery_attempts
                                + (p_kind = 'schedule' AND l.operator_disposition <> {{Disposition.RETRY_NOW}}
                                   AND NOT deadletters_is_probe(e.item_id))::integer,

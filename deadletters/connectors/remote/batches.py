@@ -7,7 +7,7 @@ from typing import Any
 
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
-from deadletters.connectors.base import ImportedMessage, Receipt
+from deadletters.connectors.base import ImportedMessage, Receipt, Refusal
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import build_batch, parse_record, parse_running
 from deadletters.connectors.importing.storage import try_lock_source
@@ -94,7 +94,7 @@ def store_batch(source: str, texts: list[str], url: str = "") -> list[dict[str, 
                 raise SourceBusy
             store_records(connector, batch)
             claims.end_overtaken(
-                source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt)]
+                source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt | Refusal)]
             )
     return results
 

@@ -14,6 +14,7 @@ from deadletters.models import RecoveryOutcome, RecoveryRun, RecoveryStatus, Run
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
+from queues.masking.text import mask_text
 
 POLL_SECONDS = 1.0
 SNAPSHOT_TIMEOUT_SECONDS = 600
@@ -68,6 +69,9 @@ def wait_for_letter(context: Context, letter_id: UUID) -> int:
     if reason := skipped.values_list("skip_reason", flat=True).first():
         result |= {"outcome": "skipped", "reason": reason}
         line = f"{letter_id}  skipped: {reason}"
+    elif reason := mask_text(letter.refusal):
+        result["reason"] = reason
+        line += f": {reason}"
     context.write_result(result, line)
     return SUCCESS if outcome == "recovered" else FAILURE
 

@@ -36,6 +36,7 @@ class RetryState(TextChoices):
     MANUAL = "manual", _("No automatic retry: the recovery policy leaves this kind of failure to an operator.")
     HAS_WARNINGS = "has_warnings", _("No automatic retry: the letter has a warning that an operator must read first.")
     EXHAUSTED = "exhausted", _("No automatic retry: all retries that the recovery policy allows have been used.")
+    REFUSED = "refused", _("No automatic retry. Remove the cause, and then recover the letter.")
     UNSUPPORTED = "unsupported", _("No automatic retry: letters from this source cannot be recovered here.")
     UNSCHEDULED = "unscheduled", _("No automatic retry is scheduled.")
 
@@ -48,6 +49,7 @@ _STATE_BY_DECISION = {
     Decision.GROUP_HELD: RetryState.GROUP_HELD,
     Decision.GIVEN_UP: RetryState.GIVEN_UP,
     Decision.MANUAL: RetryState.MANUAL,
+    Decision.REFUSED: RetryState.REFUSED,
     Decision.UNSUPPORTED: RetryState.UNSUPPORTED,
 }
 _POLICY_STATES = (RetryState.SCHEDULED, RetryState.DUE, RetryState.SUSPENDED, RetryState.MANUAL, RetryState.EXHAUSTED)

@@ -236,7 +236,7 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     )
     # One subquery per state, so that each reads the index in order.
     again = items.filter(state=ItemState.FAILED_AGAIN)[:ERROR_SAMPLE_SIZE]
-    differently = items.filter(state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
+    differently = items.filter(state=ItemState.FAILED_DIFFERENTLY).exclude(reason="refused")[:ERROR_SAMPLE_SIZE]
     sample = again.union(differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
     states = {letter_id: state for letter_id, state, _ in sample}
     letters = listing.get_summaries(states).values()

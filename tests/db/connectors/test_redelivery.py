@@ -147,8 +147,8 @@ def test_failed_redelivery_reopens_the_letter_with_its_message(memory, operator)
     recover_and_drain(letter, operator)
 
     assert (letter.source_table, letter.destination) == ("memory", "orders")
-    assert "no such queue" in letter.error_text
-    assert get_outcomes(letter) == ["failed_differently", None]
+    assert "no such queue" in letter.refusal
+    assert get_outcomes(letter) == ["refused"]
     memory.error = None
     recover_and_drain(letter, operator)
     assert [(message.body, message.headers) for message in memory.redelivered] == [(b"\xff", {"a": 1})]

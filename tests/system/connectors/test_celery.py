@@ -263,7 +263,7 @@ def test_a_task_of_another_broker_is_refused_until_that_broker_is_named_as_an_al
 
         address = describe_broker(celery.app)
     assert (letter.recovery_status, celery.take_redelivered()) == (RecoveryStatus.PENDING, [])
-    assert address in "".join(letter.occurrences.values_list("error_text", flat=True))
+    assert address in letter.refusal
 
     connect(celery, broker_aliases=[address])
     recover_and_drain(letter, lea)

@@ -475,7 +475,7 @@ def test_fields_of_a_newer_dashboard_are_ignored_and_a_foreign_queue_is_refused(
     service.step()
 
     letter = DeadLetter.objects.get(recovery_status=RecoveryStatus.PENDING)
-    assert 'does not consume the queue "payroll"' in letter.error_text
+    assert 'does not consume the queue "payroll"' in letter.refusal
     assert service.consume() == []
 
 

@@ -516,7 +516,7 @@ def test_refused_messages_reopen_their_letters_and_do_not_block_others(broker, l
     drain("wh_outbox")
 
     assert DeadLetter.objects.exclude(recovery_status=RecoveryStatus.PENDING).get() == healthy
-    assert "invalid expiration" in DeadLetter.objects.get(pk=bad_property.pk).error_text
+    assert "invalid expiration" in DeadLetter.objects.get(pk=bad_property.pk).refusal
     assert broker.count(broker.work) == 1
 
 
@@ -528,7 +528,7 @@ def test_message_that_is_too_large_reopens_its_letter_with_the_reason(broker, le
 
     recover_and_drain(letter, lea)
 
-    assert (letter.recovery_status, "max size" in letter.error_text) == (RecoveryStatus.PENDING, True)
+    assert (letter.recovery_status, "max size" in letter.refusal) == (RecoveryStatus.PENDING, True)
 
 
 def test_redelivery_waits_while_the_broker_is_unreachable(broker, connect, lea):
@@ -560,7 +560,7 @@ def test_documented_permissions_are_enough_and_missing_ones_are_reported(broker,
     broker.node.control("set_permissions", user, "^$", "^$", "^$")
     get_connector("source").close()
     letter = recover_and_drain(DeadLetter.objects.get(), lea)
-    assert (letter.recovery_status, "ACCESS_REFUSED" in letter.error_text) == (RecoveryStatus.PENDING, True)
+    assert (letter.recovery_status, "ACCESS_REFUSED" in letter.refusal) == (RecoveryStatus.PENDING, True)
 
 
 @on_both_versions

@@ -177,7 +177,7 @@ def test_refusal_reopens_the_letter_with_the_masked_reason(webhook, redeliver):
     webhook.status = None
     webhook.on_request = lambda handler: handler.wfile.write(b"HTTP/1.0 422 No\r\n\r\nUnknown invoice password=hunter2")
 
-    error = redeliver().error_text
+    error = redeliver().refusal
 
     assert "Unknown invoice" in error
     assert "hunter2" not in error

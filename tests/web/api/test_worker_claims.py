@@ -183,7 +183,7 @@ def test_letter_reopens_with_a_warning_after_three_lost_workers(letter):
 
     assert counts == [1, 1, 1, 0]
     assert get_state(letter)[1]
-    assert (letter.cause, OutboxMessage.objects.count()) == ("worker_lost", 0)
+    assert (letter.refusal_code, OutboxMessage.objects.count()) == ("worker_lost", 0)
 
 
 @pytest.mark.parametrize(("outcome", "rows"), [("published", 0), ("released", 1), ("refused", 1), ("unconfirmed", 1)])
@@ -209,8 +209,8 @@ def test_refusal_reopens_the_letter_and_warns_if_a_lost_worker_had_it(worker, co
 
     status, has_warning = get_state(letter)
     assert (status in (RecoveryStatus.PENDING, RecoveryStatus.HELD), has_warning) == (True, is_takeover)
-    assert letter.error_text.startswith("No queue")
-    assert colleague.token not in letter.error_text
+    assert letter.refusal.startswith("No queue")
+    assert colleague.token not in letter.refusal
 
 
 def test_released_recovery_is_offered_again_until_it_has_waited_too_long(worker, letter):
@@ -224,7 +224,7 @@ def test_released_recovery_is_offered_again_until_it_has_waited_too_long(worker,
     worker.send(acknowledgement(worker.claim()[0], "released", error="The broker is down."))
 
     assert get_state(letter)[0] != RecoveryStatus.RECOVERING
-    assert "The broker is down." in letter.error_text
+    assert "The broker is down." in letter.refusal
 
 
 def test_unconfirmed_recovery_is_not_sent_again(worker, letter):
