@@ -30,6 +30,7 @@ from deadletters.client.messages import (
     ARGUMENT_HEADERS,
     CELERY_FORMAT,
     ORIGINAL_PROPERTY,
+    READABLE_TYPES,
     ROUTING_HEADER,
     WORKFLOW_SENT_HEADER,
     Recovery,
@@ -66,7 +67,6 @@ MAX_UNCERTAIN_SPOOLS = 10
 
 _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
 """kombu adds these to the properties of each message that it receives."""
-_DECODED_BY_DASHBOARD = ("application/json", "application/x-msgpack")
 _MAX_SEARCHED_VALUES = 20_000
 _MISSING_CODE = re.compile(r"(No module named|Can't get attribute|module '[\w.]+' has no attribute) '[\w.]{1,200}'")
 """The errors of pickle for a class that has been moved or deleted."""
@@ -86,6 +86,7 @@ class Options:
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
         report_running: Whether the dashboard gets a copy of long-running tasks, in case the journal is lost.
         max_worker_deaths: After this many deaths, a task is removed from the broker instead of being run again.
+        allow_pickle: Whether to publish a pickle that a remote dashboard sends. Unpickling can run any code.
     """
 
     exclude: Sequence[str | type[BaseException]] = ()
@@ -96,6 +97,7 @@ class Options:
     report_arguments: bool = True
     report_running: bool = True
     max_worker_deaths: int | None = None
+    allow_pickle: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.exclude, list | tuple):
@@ -111,7 +113,7 @@ class Options:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
             raise ValueError("max_spool_bytes must be a positive whole number.")
-        for name in ("report_arguments", "report_running"):
+        for name in ("report_arguments", "report_running", "allow_pickle"):
             if type(getattr(self, name)) is not bool:
                 raise ValueError(f"{name} must be true or false.")
         if (cap := self.max_worker_deaths) is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
@@ -249,7 +251,7 @@ class Capture:
 
     def _describe_payload(self, payload: Any, content_type: str | None) -> Record:
         """Return the field of a record that shows a body which only the worker can decode, such as a pickle."""
-        if content_type in _DECODED_BY_DASHBOARD or not self.options.report_arguments:
+        if content_type in READABLE_TYPES or not self.options.report_arguments:
             return {}
         try:
             if type(payload) is dict:  # Protocol 1. Celery can add the arguments as text, and the headers.

@@ -7,7 +7,14 @@ from celery import Celery
 from kombu.compression import compress
 from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange, Queue
 
-from deadletters.client.messages import ORIGINAL_PROPERTY, ROUTING_HEADER, list_bindings, restart_task, route
+from deadletters.client.messages import (
+    ORIGINAL_PROPERTY,
+    READABLE_TYPES,
+    ROUTING_HEADER,
+    list_bindings,
+    restart_task,
+    route,
+)
 from deadletters.common.exceptions import DestinationMissing, PublishUnconfirmed, Unpublishable
 from deadletters.common.publisher import Publisher
 from deadletters.common.redelivery import Redelivery, remove_failure_headers
@@ -28,6 +35,16 @@ def check_broker(message: Redelivery, addresses: Sequence[str]) -> None:
         raise Unpublishable(
             f"The task failed on the broker {broker}, but this Celery app uses {addresses[0]}. If that is the same "
             "broker, or has replaced it, add the first address to the option broker_aliases."
+        )
+
+
+def check_serializer(message: Redelivery) -> None:
+    """Raise Unpublishable if decoding the body could run code. An unknown serializer may be built on pickle."""
+    content_type = message.properties.get("content_type")
+    if content_type and content_type not in (*READABLE_TYPES, "application/x-yaml", "text/plain"):
+        raise Unpublishable(
+            f"The task has the content type {content_type}, and a pickle or a custom serializer can run any code. If "
+            "you trust the dashboard and every holder of the source's token, pass allow_pickle=True to connect()."
         )
 
 

@@ -176,6 +176,8 @@ class RemoteDashboard:
         try:
             message = _parse_recovery(recovery)
             recoveries.check_broker(message, brokers)
+            if not self.capture.options.allow_pickle:
+                recoveries.check_serializer(message)
             routes = recoveries.find_own_routes(message, queues, is_amqp=is_amqp)
             connect = partial(connect_for_recovery, self.app, BROKER_TIMEOUT_SECONDS)
             self.publisher = self.publisher or Publisher(connect, BROKER_TIMEOUT_SECONDS)

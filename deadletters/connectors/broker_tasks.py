@@ -11,7 +11,7 @@ from deadletters.client.messages import is_task
 from deadletters.payloads import compression
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024
-_OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")
+OPAQUE_TYPES = ("application/x-python-serialize", "application/x-msgpack", "application/x-yaml")
 
 
 def identify_task(headers: Mapping[str, Any], body: bytes, content_type: object) -> tuple[str, str] | None:
@@ -33,14 +33,14 @@ def get_task_id(headers: Mapping[str, Any], body: bytes, properties: Mapping[str
         return None  # Other applications also have headers named `task` and `id`.
     if task := identify_task(headers, body, content_type):
         return task[1]
-    if content_type in _OPAQUE_TYPES and correlation_id and isinstance(correlation_id, str):
+    if content_type in OPAQUE_TYPES and correlation_id and isinstance(correlation_id, str):
         content = decompress(headers, body)
         if all(word.encode() in content for word in (correlation_id, "task", "kwargs", "retries")):
             return correlation_id
     return None
 
 
-def decompress(headers: Mapping[str, Any], body: bytes) -> bytes:
+def decompress(headers: Mapping[str, Any], body: bytes, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> bytes:
     """Return a task's body as its worker sees it, or unchanged if it is damaged or too large.
 
     kombu's own decoders have no size limit, so a body with any other compression is returned unchanged too.
@@ -49,10 +49,10 @@ def decompress(headers: Mapping[str, Any], body: bytes) -> bytes:
         with suppress(Exception):  # Each library has its own errors.
             if method == "application/x-brotli":  # It has no magic number. The limit needs Brotli 1.2.
                 decompressor = import_module("brotli").Decompressor()
-                content = decompressor.process(body, output_buffer_limit=MAX_DECOMPRESSED_BYTES)
+                content = decompressor.process(body, output_buffer_limit=max_bytes)
                 return bytes(content) if decompressor.is_finished() else body
             if compression.is_compressed(body):
-                return compression.decompress(body, MAX_DECOMPRESSED_BYTES)
+                return compression.decompress(body, max_bytes)
     return body
 
 

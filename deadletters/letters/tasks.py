@@ -89,11 +89,14 @@ class Task:
 def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
     """Return the task in a letter, or None if its message is not a task."""
     payload = contents.payload.value
+    if isinstance(payload, dict) and "task" in contents.headers:  # A mixture of both protocols.
+        payload = {"args": [], **payload, "task": message_type}
     arguments = read_arguments(payload, contents.parameters)
     fields = {}
     if is_task(contents.headers):
         has_canvas = isinstance(payload, list) and len(payload) == 3 and isinstance(payload[2], dict)
-        fields = {**(payload[2] if has_canvas else {}), **contents.headers}
+        body_fields = payload[2] if has_canvas else payload if isinstance(payload, dict) else {}
+        fields = {**body_fields, **contents.headers}
     elif isinstance(payload, dict) and arguments is not None:
         fields = payload if is_task(payload) else {}
     elif not contents.parameters:

@@ -92,7 +92,8 @@ class DeadLetter(models.Model):
         decided_at: When an operator last released or reopened this letter.
         origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
             are `label`, `message_format`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
-            `unrecoverable_reason`, `warnings`, `is_read_only` and, for a Celery task, `side` and `sightings`.
+            `unrecoverable_reason`, `warnings`, `is_read_only` and, for a Celery task, `side`, `sightings`,
+            `linked_tasks` and `is_unchecked`.
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
     """

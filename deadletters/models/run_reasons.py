@@ -47,6 +47,7 @@ class ItemReason(models.TextChoices):
     CHANGED = "changed", _("changed after it was selected")
     HELD = "held", _("on hold")
     MUTED = "muted", _("muted")
+    LINKED_TASK = "linked_task", _("one of its linked tasks has no automatic policy")
     MANUAL_POLICY = "manual_policy", _("its policy is no longer automatic")
     HAS_WARNINGS = "has_warnings", _("it has a warning that nobody has acknowledged")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")

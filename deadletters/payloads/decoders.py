@@ -19,6 +19,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connection, transaction
 from django.utils.module_loading import import_string
 
+from deadletters.client.messages import READABLE_TYPES
 from deadletters.common.introspect import class_name
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.conf import conf
@@ -83,7 +84,7 @@ def decode_body(
         source: The letter's `source_table`.
         message_type: The message type or task name.
         metadata: The `metadata` column, whose headers and properties give the content type and the compression.
-        worker_view: The JSON text that the consumer has reported for the body, if any.
+        worker_view: The JSON text that the consumer has reported for a body that we cannot decode, if any.
 
     Raises:
         PayloadUnreadable: The body cannot be decoded. The reason is a sentence for the user.
@@ -95,7 +96,7 @@ def decode_body(
     parameters = {name.lower(): value.strip('" ') for name, value in _PARAMETER.findall(declared_type)}
     source = SHORT_NAMES.get(source, source)
     path = _find_decoder(content_type, source, message_type)
-    if worker_view and not (path and body):
+    if worker_view and content_type not in READABLE_TYPES and not (path and body):
         return worker_view
 
     formats = _list_formats(content_type)
@@ -113,7 +114,7 @@ def decode_body(
         )
         value = _run_decoder(path, encoded)
     elif "msgpack" in formats or (formats == ["gzip"] and data[:1] and data[0] in _MSGPACK_ARRAYS | _MSGPACK_MAPS):
-        value = _read_msgpack(data)
+        value = read_msgpack(data)
     elif "json" in formats or formats in ([""], ["gzip"]):
         value = _read_loose_json(data, parameters.get("charset", "").lower())
     else:
@@ -151,7 +152,8 @@ def _read_declarations(metadata: str | Mapping[str, Any]) -> tuple[Mapping[str, 
         part if isinstance(part := metadata.get(name), Mapping) else {} for name in ("properties", "headers")
     )
     content_type = encodings = ""
-    for key, value in (*properties.items(), *headers.items()):
+    # kombu reads only this spelling, so it comes first.
+    for key, value in (("content_type", properties.get("content_type")), *properties.items(), *headers.items()):
         name = key.lower().replace("-", "").replace("_", "")
         text = value.get("$bytes") if isinstance(value, Mapping) else value
         if not isinstance(text, str) or not 0 < len(text) <= _MAX_HEADER_LENGTH:
@@ -227,7 +229,7 @@ def _read_loose_json(data: bytes, charset: str) -> object:
     raise PayloadUnreadable("The body is not valid JSON.")
 
 
-def _read_msgpack(data: bytes) -> object:
+def read_msgpack(data: bytes) -> object:
     """Read arrays and maps item by item. `unpackb` would allocate the length that each of them declares."""
     unpacker = msgpack.Unpacker(
         raw=False, unicode_errors="surrogateescape", ext_hook=lambda _code, content: content, max_buffer_size=MAX_BYTES

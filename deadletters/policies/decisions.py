@@ -30,6 +30,7 @@ class Decision(StrEnum):
     GIVEN_UP = "given_up"
     MANUAL = "manual"  # It has no automatic policy.
     HAS_WARNINGS = "has_warnings"  # An operator must read them first.
+    LINKED_TASK = "linked_task"  # It can start a task that has no automatic policy.
     EXHAUSTED = "exhausted"  # It has no recoveries left, but an operator has opened it.
     REFUSED = "refused"  # Its last recovery could not be sent or run.
     UNSUPPORTED = "unsupported"  # Its message cannot be sent.

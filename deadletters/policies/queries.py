@@ -43,7 +43,7 @@ _BY_SCOPE_SQL = f"""
 SELECT dead_lettered_at, dead_letter_id,
        (%(cause)s = '' OR coalesce(cause, '') IN ('', %(cause)s))
        AND deadletters_matches_source(source_table, %(source)s)
-       AND deadletters_matches_type(message_type, %(message_type)s) AS is_match
+       AND (deadletters_matches_type(message_type, %(message_type)s) OR origin ? 'linked_tasks') AS is_match
   FROM wh_dead_letters
  WHERE recovery_status = {RecoveryStatus.PENDING}
    AND (%(failure_reason)s::integer IS NULL OR failure_reason = %(failure_reason)s)

@@ -44,6 +44,7 @@ _EFFECT_BY_DECISION = {
     Decision.GIVEN_UP: Effect.GIVEN_UP,
     Decision.HELD: Effect.HELD,
     Decision.MANUAL: Effect.MANUAL,
+    Decision.LINKED_TASK: Effect.MANUAL,
     Decision.EXHAUSTED: Effect.MANUAL,
 }
 """The other decisions that a policy change can lead to all mean that the letter waits."""
@@ -116,8 +117,10 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
         batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
         ids = [letter_id for letter_id in batch.ids if letter_id not in seen]
         if scope.message_type:  # The counts must not show whether a masked type matches a pattern.
-            types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type")
-            ids = [pk for pk, name in types if mask_text(name) == name]
+            types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
+            ids = [
+                pk for pk, name, links in types if all(mask_text(each) == each for each in [name, *dict(links or [])])
+            ]
         old = decide(ids, now=now, policies=before)
         new = decide(ids, now=now, policies=after, reschedule=True)
         return {pk: _get_effect(old[pk].decision, new[pk].decision) for pk in old if pk in new}, batch.cursor

@@ -41,6 +41,14 @@ _RISK_LABELS = {
         gettext_noop("The task expects this error"),
         gettext_noop("It is listed in “throws”, so it may be a normal outcome. Check that the work is still wanted."),
     ),
+    "linked": (
+        gettext_noop("Linked tasks"),
+        gettext_noop("These letters can also start the following tasks, on the queues in parentheses."),
+    ),
+    "unchecked": (
+        gettext_noop("The dashboard cannot check these messages"),
+        gettext_noop("A pickle, for example, can have other arguments and start other tasks than its letter shows."),
+    ),
     "warnings": (
         gettext_noop("Letters with warnings"),
         gettext_noop("They are sent too, unless you skip them."),
@@ -147,9 +155,12 @@ def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
 
 
 def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -> Iterator[Risk]:
+    linked, unchecked = _load(risks.find_linked_and_unchecked, run_id) or (None, None)
     results = {
         "handled_before": _load(risks.find_handled_before, run_id),
         "expected": _load(risks.find_expected, run_id),
+        "linked": linked,
+        "unchecked": unchecked,
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": _load(risks.find_failing_now, run_id, now),
         "stream_blocked": _load(risks.find_blocked, run_id),

@@ -3,7 +3,7 @@
 -- Returns the letters of a group that are eligible for a retry on a build. A build retry does not count against the policy.
 --
 --   * The letter is open or held by its policy. No operator has held or muted it or its group.
---   * It has no warnings.
+--   * It has no warnings, and each of its linked tasks has an automatic policy.
 --   * The group is not marked as fixed in another build.
 --   * The fix of a user with limited permissions applies only to their sources. The other letters stay out of the
 --     build retry that it sets off, and on other builds they are treated as if the group were not fixed.

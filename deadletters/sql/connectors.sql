@@ -209,8 +209,9 @@ BEGIN
               FROM reopened
             UNION ALL
             SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL, message_type, failure_reason,
-                   -- A letter that has warnings or no destination needs its own decision.
-                   CASE WHEN destination IS NOT NULL AND coalesce(origin -> 'warnings', '[]') = '[]' THEN fingerprint END,
+                   -- A letter that has warnings, linked tasks or no destination needs its own decision.
+                   CASE WHEN destination IS NOT NULL AND coalesce(origin -> 'warnings', '[]') = '[]'
+                             AND NOT origin ? 'linked_tasks' THEN fingerprint END,
                    fingerprint_version
               FROM messages WHERE is_new) f;
     PERFORM deadletters_record_failures(v_failures, p_now);

@@ -32,16 +32,43 @@ CREATE FUNCTION deadletters_is_muted(
     SELECT (p_until > p_now OR p_until_build <> '') IS TRUE AND (p_muted_sources IS NULL OR p_sources <@ p_muted_sources)
 $$;
 
+-- Returns the stored policies, or those of a simulation, which are a JSON array.
+CREATE FUNCTION deadletters_get_policies(p_policies jsonb) RETURNS SETOF deadletters_recovery_policies
+LANGUAGE sql STABLE AS $$
+    SELECT * FROM deadletters_recovery_policies WHERE p_policies IS NULL
+    UNION ALL
+    SELECT * FROM jsonb_populate_recordset(NULL::deadletters_recovery_policies, p_policies) WHERE p_policies IS NOT NULL
+$$;
+
+-- Returns the names of a letter's linked tasks that no policy would recover, had they failed as the letter did. The
+-- name '*' could be any task, so no type may have a manual policy. See connectors/task_messages.py. Takes no locks.
+CREATE FUNCTION deadletters_get_manual_links(p_letter uuid, p_policies jsonb DEFAULT NULL) RETURNS text[]
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT DISTINCT link ->> 0
+          FROM wh_dead_letters l, jsonb_array_elements(l.origin -> 'linked_tasks') link,
+               LATERAL (SELECT link ->> 0
+                        UNION ALL
+                        SELECT p.message_type FROM deadletters_get_policies(p_policies) p WHERE link ->> 0 = '*') t(name)
+         WHERE l.dead_letter_id = p_letter AND NOT EXISTS (
+               SELECT FROM deadletters_evaluate_policy(
+                      NULL, l.source_table, t.name, l.cause, l.failure_reason, 0, NULL, p_policies) p
+                WHERE p.max_recoveries > 0)
+         ORDER BY 1);
+END $$;
+
 -- Returns the operators' decisions that restrict the automatic recovery of a letter, whether they were made on the
 -- letter or on its group. A group's hold counts at once, before it has been copied to the letter. No row if the letter
 -- does not exist. Takes no locks.
 --
 -- restriction: NULL if automatic recovery is allowed. Otherwise the first that applies of 'given_up', 'held',
---     'group_held', 'has_warnings', 'refused', 'awaits_build', 'muted' and 'awaits_group'. "Retry now" overrides all but warnings.
+--     'group_held', 'has_warnings', 'refused', 'linked_task', 'awaits_build', 'muted' and 'awaits_group'. "Retry now" overrides
+--     all but warnings.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
 -- muted_until: the end of the letter's mute or its group's, whichever is later.
-CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz)
+CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz, p_policies jsonb DEFAULT NULL)
 RETURNS TABLE (restriction text, own_disposition integer, holding_group uuid, muted_until timestamptz)
 LANGUAGE sql STABLE AS $$
     SELECT CASE
@@ -53,6 +80,8 @@ LANGUAGE sql STABLE AS $$
                 AND cardinality(deadletters_get_warnings(l.dead_letter_id)) > 0 THEN 'has_warnings'
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
            WHEN l.origin ? 'refusal' THEN 'refused'
+           WHEN l.origin ? 'linked_tasks'
+                AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
            WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
                 SELECT FROM (VALUES (l.muted_until_generation), (g.muted_until_generation), (g.fixed_in)) AS a(build)
                  WHERE a.build <> '' AND NOT deadletters_has_deployed(l.source_table, a.build))
@@ -147,10 +176,7 @@ CREATE FUNCTION deadletters_evaluate_policy(
     cooldown_seconds float8, due_at timestamptz
 ) LANGUAGE sql STABLE AS $$
     WITH matches AS MATERIALIZED (
-        SELECT * FROM (SELECT * FROM deadletters_recovery_policies WHERE p_policies IS NULL
-                       UNION ALL
-                       SELECT * FROM jsonb_populate_recordset(NULL::deadletters_recovery_policies, p_policies)
-                        WHERE p_policies IS NOT NULL) p
+        SELECT * FROM deadletters_get_policies(p_policies) p
          WHERE p.cause IN ('', coalesce(nullif(p_cause, ''), CASE p_reason WHEN {{FailureReason.LEASE_EXPIRED}}
                                                              THEN 'worker_lost' ELSE 'attempts_exhausted' END))
            AND (p.failure_reason = p_reason OR p.failure_reason IS NULL)
@@ -245,7 +271,7 @@ BEGIN
                     ELSE d.source_table IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events') END AS can_be_sent
           FROM unnest(p_letters) AS requested(id)
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
-         CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now) r
+         CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now, p_policies) r
           LEFT JOIN LATERAL deadletters_evaluate_policy(
                d.dead_letter_id, d.source_table, d.message_type, d.cause, d.failure_reason, d.recovery_attempts,
                -- The cooldown starts with the import, so that an old backlog is not sent back at once.

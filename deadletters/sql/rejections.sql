@@ -58,8 +58,7 @@ CREATE FUNCTION deadletters_get_automatic_rejection(
            WHEN p_is_held OR r.restriction = 'group_held' THEN 'held'
            WHEN p_has_changed THEN 'changed'
            WHEN p_kind = 'schedule' AND p_status = {{RecoveryStatus.HELD}} THEN 'held'
-           WHEN r.restriction = 'has_warnings' THEN 'has_warnings'
-           WHEN r.restriction = 'refused' THEN 'refused'
+           WHEN r.restriction IN ('has_warnings', 'refused', 'linked_task') THEN r.restriction
            WHEN r.restriction IS NOT NULL THEN 'muted'
            WHEN NOT (p_disposition = {{Disposition.RETRY_NOW}}
                      OR p_kind <> 'schedule' AND EXISTS (

@@ -24,6 +24,7 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange
 from deadletters.core.fields import ReasonField
 from deadletters.core.rights import get_allowed_sources
+from deadletters.letters.services.bulk import revoke_and_hold
 from deadletters.models import RemoteSource
 from deadletters.reports.sources import get_sources
 from deadletters.web.common.decorators import require_permission
@@ -62,6 +63,7 @@ class RotateForm(ActionForm):
 
 class RevokeForm(forms.Form):
     token_id = forms.IntegerField()
+    hold_letters = forms.BooleanField(required=False)
 
 
 class RemoveForm(ActionForm):
@@ -130,12 +132,17 @@ def revoke(request: HttpRequest, source_name: str) -> HttpResponse:
     form = RevokeForm(request.POST)
     if not form.is_valid():
         return invalid_request(request, _("The token ID is invalid. Nothing was changed."))
+    token_id, message = form.cleaned_data["token_id"], _("Revoked the token.")
     try:
-        services.revoke_tokens(user=request.user, name=source_name, **form.cleaned_data)
+        if form.cleaned_data["hold_letters"]:
+            _revoked, held = revoke_and_hold(user=request.user, name=source_name, token_id=token_id)
+            message = _("Revoked the token. Letters held: %(count)s.") % {"count": f"{held:,}"}
+        else:
+            services.revoke_tokens(user=request.user, name=source_name, token_id=token_id)
     except ObjectDoesNotExist:
         conflict = _("That token had already ended. Nothing was changed.")
         return _render_detail(request, source_name, HTTPStatus.CONFLICT, conflict=conflict)
-    messages.success(request, _("Revoked the token."))
+    messages.success(request, message)
     return redirect("deadletters:source_detail", source_name)
 
 
@@ -174,6 +181,7 @@ def _render_detail(request: HttpRequest, name: str, status: HTTPStatus = HTTPSta
         "now": now,
         "tokens": remote.tokens.valid().order_by("-pk"),
         "can_change": name in get_allowed_sources(request.user, permissions.CHANGE_SOURCE),
+        "can_hold": name in get_allowed_sources(request.user, permissions.TRIAGE),
         "can_remove": name in get_allowed_sources(request.user, permissions.REMOVE_SOURCE),
         "has_api": bool(url),
         "install_command": INSTALL_COMMAND,

@@ -33,6 +33,7 @@ from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
 from deadletters.connectors.broker_tasks import decompress, identify_task
 from deadletters.connectors.importing.sightings import Side, Sighting, Sightings
 from deadletters.connectors.receipts import IssuedToken
+from deadletters.connectors.task_messages import TaskMessage, read_task
 from deadletters.models import RecoveryStatus
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
 from queues.db import fetch_all, uuid_array
@@ -66,6 +67,7 @@ class Arrival(NamedTuple):
         fallback_id: Replaces `source_id` if a producer has reused the identity for a message with another digest.
         import_key: Identifies this failure of the message, so that importing it twice has no effect.
         token: The message's token, if it was issued and the connector may use it.
+        task: The Celery task in the message. Its name replaces the type that was reported.
     """
 
     message: ImportedMessage
@@ -76,17 +78,26 @@ class Arrival(NamedTuple):
     import_key: UUID
     token: IssuedToken | None
     side: Side | None
+    task: TaskMessage | None
 
     @classmethod
     def build(cls, message: ImportedMessage, token: IssuedToken | None, kind: SourceKind) -> Self:
         side = Side.WORKER if kind.is_worker else None
         key, queue, body = message.identity, message.destination, message.body
-        if task := identify_broker_task(message, kind):
+        if broker_task := identify_broker_task(message, kind):
             # It gets the keys that the worker's report of the same task has.
-            task_name, key = task
+            task_name, key = broker_task
             queue, body = message.consumer_queue or queue, decompress(message.headers, body)
             message = replace(message, type=task_name, message_format=CELERY_FORMAT)
             side = Side.BROKER if kind.is_trusted else None  # A broker's letter takes the reports of other sources.
+        task = None
+        if kind is not SourceKind.REPORTER:
+            view = message.decoded if kind is SourceKind.WORKER else None
+            task = read_task(
+                message.body, message.headers, message.properties, is_for_celery=kind.is_worker, trusted_view=view
+            )
+        if task and task.name and task.name != message.type:
+            message = replace(message, type=task.name)
         names = [message.type, queue or None, *([message.variant] if message.variant else [])]
         digest = sha256(json.dumps(names).encode() + body).hexdigest()
         source_id = get_source_id(key) if key else uuid7()
@@ -99,6 +110,7 @@ class Arrival(NamedTuple):
             import_key=uuid5(NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str)),
             token=token,
             side=side,
+            task=task,
         )
 
     @property

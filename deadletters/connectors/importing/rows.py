@@ -140,6 +140,7 @@ class RowBuilder:
             "is_read_only": not self.connector.supports_edits,
             "side": arrival.side,
             "is_rejected": message.is_rejected,
+            **(arrival.task.get_facts() if arrival.task else {}),
         }
         failed_at = None
         if message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:

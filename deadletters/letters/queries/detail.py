@@ -8,7 +8,8 @@ from datetime import datetime
 from typing import Any, cast
 from uuid import UUID
 
-from django.db.models import Q
+from django.contrib.postgres.fields import ArrayField
+from django.db.models import Func, Q, TextField
 from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
@@ -60,6 +61,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     """
     letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
     letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
+    manual_links = Func("pk", function="deadletters_get_manual_links", output_field=ArrayField(TextField()))
+    letters = letters.annotate(manual_links=manual_links)
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)

@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_selection
 from deadletters.common.text import make_storable
+from deadletters.connectors.remote.services import revoke_tokens
 from deadletters.core.exceptions import field_error
 from deadletters.core.labels import get_label
 from deadletters.core.rights import get_allowed_sources
@@ -122,6 +123,23 @@ def bulk_triage(
         skipped += Counter({_("already up to date"): len(allowed) - len(changed)})
         skipped += Counter({_("gone"): len(batch) - len(letters) - left_out})
     return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at)
+
+
+def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> tuple[int, int]:
+    """Call `revoke_tokens`, and hold the source's unresolved letters, which the token's holder may have forged.
+
+    Returns:
+        The numbers of revoked tokens and of newly held letters.
+    """
+    hold = get_action("hold", BULK_ACTIONS)
+    log.authorize(user, hold.permission, sources=[name])
+    revoked = revoke_tokens(user=user, name=name, token_id=token_id, reason=reason)
+    letters = DeadLetter.objects.filter(source_table=name, recovery_status__in=hold.statuses)
+    ids, held = list(letters.newest_first().values_list("pk", flat=True)), 0
+    for start in range(0, len(ids), MAX_LETTERS):
+        batch, comment = ids[start : start + MAX_LETTERS], reason or "A token of the source was revoked."
+        held += bulk_triage(user=user, ids=batch, action="hold", reason=comment, description=f"source={name}").count
+    return revoked, held
 
 
 def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: str) -> dict[UUID, ChangeSet]:

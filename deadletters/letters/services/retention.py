@@ -26,6 +26,7 @@ from uuid_utils.compat import uuid7
 from deadletters import legacy_facts
 from deadletters.audit import log
 from deadletters.conf import conf
+from deadletters.connectors.importing.stored_tasks import read_stored_tasks
 from deadletters.core import permissions
 from deadletters.core.lines import MAX_COST, UnreadableFile, estimate_cost, get_cost_limit, read_lines
 from deadletters.filters import STATUSES
@@ -183,6 +184,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             if letter_id and not has_facts:
                 legacy_facts.complete_letters(connection, letter_id)
             if letter_id:
+                read_stored_tasks(connection, letter_id)
                 scan.save_findings(find_subjects([letter_id], rules), rules_version)
                 log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)
             counts["restored" if letter_id else "skipped"] += 1

@@ -3,6 +3,7 @@
 from typing import Any
 
 from deadletters.connectors.remote import services
+from deadletters.letters.services.bulk import revoke_and_hold
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import add_comment_option
 
@@ -17,6 +18,7 @@ def register(subparsers: Any) -> None:
     for action in (add, rotate, revoke, remove):
         action.add_argument("name")
         add_comment_option(action)
+    revoke.add_argument("--hold-letters", action="store_true", help="also hold its open letters, which may be forged")
     rotate.add_argument(
         "--grace-hours",
         type=int,
@@ -40,8 +42,13 @@ def handle_rotate(context: Context) -> int:
 
 def handle_revoke(context: Context) -> int:
     name = context.options.name
-    count = services.revoke_tokens(user=context.user, name=name, reason=context.options.comment)
-    context.write_result({"source": name, "revoked": count}, f"Revoked {count} token(s) of {name}.")
+    if context.options.hold_letters:
+        count, held = revoke_and_hold(user=context.user, name=name, reason=context.options.comment)
+        result, text = {"held": held}, f"Held {held} letter(s)."
+    else:
+        count = services.revoke_tokens(user=context.user, name=name, reason=context.options.comment)
+        result, text = {}, "If one was stolen, repeat this with --hold-letters."
+    context.write_result({"source": name, "revoked": count, **result}, f"Revoked {count} token(s) of {name}. {text}")
     return SUCCESS
 
 

@@ -35,6 +35,7 @@ class RetryState(TextChoices):
     GIVEN_UP = "given_up", _("No automatic retry. Reopen the letter to recover it.")
     MANUAL = "manual", _("No automatic retry: the recovery policy leaves this kind of failure to an operator.")
     HAS_WARNINGS = "has_warnings", _("No automatic retry: the letter has a warning that an operator must read first.")
+    LINKED_TASK = "linked_task", _("No automatic retry: each linked task needs an automatic policy too.")
     EXHAUSTED = "exhausted", _("No automatic retry: all retries that the recovery policy allows have been used.")
     REFUSED = "refused", _("No automatic retry. Remove the cause, and then recover the letter.")
     UNSUPPORTED = "unsupported", _("No automatic retry: letters from this source cannot be recovered here.")
@@ -50,6 +51,7 @@ _STATE_BY_DECISION = {
     Decision.GIVEN_UP: RetryState.GIVEN_UP,
     Decision.MANUAL: RetryState.MANUAL,
     Decision.REFUSED: RetryState.REFUSED,
+    Decision.LINKED_TASK: RetryState.LINKED_TASK,
     Decision.UNSUPPORTED: RetryState.UNSUPPORTED,
 }
 _POLICY_STATES = (RetryState.SCHEDULED, RetryState.DUE, RetryState.SUSPENDED, RetryState.MANUAL, RetryState.EXHAUSTED)

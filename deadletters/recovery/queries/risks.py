@@ -4,6 +4,7 @@
 adds its own CTEs to that clause.
 """
 
+import json
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -11,9 +12,10 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.client.messages import EXPECTED_KEY
+from deadletters.client.messages import EXPECTED_KEY, UNKNOWN_TASK
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
+from deadletters.connectors.task_messages import MAX_LINKED_TASKS
 from deadletters.models import RecoveryRun, RecoveryStatus, RemoteSource, SourceWorker
 from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import TypeCount, query_items
@@ -111,6 +113,25 @@ def find_expected(run_id: UUID) -> Affected:
     """
     rows = query_items(sql, run_id, key=EXPECTED_KEY)
     return Affected(count=sum(count for _, count in rows), names=[task for task, _ in rows[:MAX_NAMES]])
+
+
+def find_linked_and_unchecked(run_id: UUID) -> tuple[Affected, Affected]:
+    """Find letters that can start other tasks, and those whose message the dashboard could not read."""
+    sql = """
+        SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked', count(*)
+          FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         WHERE l.origin ?| '{linked_tasks, is_unchecked}' GROUP BY 1, 2 ORDER BY 3, 1
+    """
+    names: dict[str, None] = {}  # The rarest come first, because they are the surprising ones.
+    linked = unchecked = 0
+    for text, is_unchecked, count in query_items(sql, run_id):
+        links = json.loads(text or "[]")
+        known = [f"{name} ({queue})" if queue else name for name, queue in links if name != UNKNOWN_TASK]
+        names |= dict.fromkeys(known)
+        linked += count if known else 0
+        unchecked += count if is_unchecked or len(known) < len(links) else 0
+    shown = [*names][:MAX_LINKED_TASKS] + ["…"] * (len(names) > MAX_LINKED_TASKS)
+    return Affected(count=linked, names=shown), Affected(count=unchecked)
 
 
 def find_warnings(run_id: UUID) -> Affected:

@@ -132,8 +132,8 @@ class Service:
     def has_lost_broker(self):
         return False
 
-    def fail(self, argument="x"):
-        task_id = current_app.send_task("charge", [argument], queue=self.queue.name).id
+    def fail(self, argument="x", **options):
+        task_id = current_app.send_task("charge", [argument], queue=self.queue.name, **options).id
         (message,) = self.consume()
         self.capture.add_failure(
             message,
@@ -579,3 +579,21 @@ def test_end_of_a_running_task_does_not_stay_in_the_spool_if_an_old_dashboard_re
     assert service.step() is None
 
     assert (service.capture.spool.has_records(), service.capture.spool.refused_count) == (False, 0)
+
+
+def test_pickle_is_published_only_with_the_option_that_the_refusal_names(start, lea, client):
+    service = start()
+    service.fail(serializer="pickle")
+    service.step()
+    letter = DeadLetter.objects.get()
+    services.recover(user=lea, dead_letter_id=letter.pk)
+    service.step()
+    service.step()
+
+    client.force_login(lea)
+    assert service.consume() == []
+    assert "allow_pickle=True" in client.get(letter.get_absolute_url()).text
+
+    services.recover(user=lea, dead_letter_id=letter.pk)
+    start(allow_pickle=True).step()
+    assert len(service.consume()) == 1

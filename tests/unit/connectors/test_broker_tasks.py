@@ -11,12 +11,11 @@ BODY = b"[[42], {}, {}]"
 
 
 @pytest.mark.parametrize("method", ["gzip", "bzip2", "lzma"])
-def test_task_is_decompressed_only_within_the_limit(method, monkeypatch):
+def test_task_is_decompressed_only_within_the_limit(method):
     body, content_type = kombu.compression.compress(BODY, method)
     assert broker_tasks.decompress({"compression": content_type}, body) == BODY
 
-    monkeypatch.setattr(broker_tasks, "MAX_DECOMPRESSED_BYTES", len(BODY) - 1)
-    assert broker_tasks.decompress({"compression": content_type}, body) == body
+    assert broker_tasks.decompress({"compression": content_type}, body, len(BODY) - 1) == body
 
 
 def test_decoder_without_a_limit_is_not_used():

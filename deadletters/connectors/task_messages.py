@@ -1,0 +1,181 @@
+"""Read a message as a Celery worker will, whatever its reporter says about it. Nothing here unpickles.
+
+The formats are described in https://docs.celeryq.dev/en/stable/internals/protocol.html
+"""
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from deadletters.client.messages import JSON_TYPE, MSGPACK_TYPE, ORIGINAL_PROPERTY, UNKNOWN_TASK
+from deadletters.common.json_view import OMITTED
+from deadletters.common.text import excerpt
+from deadletters.connectors.broker_tasks import OPAQUE_TYPES, decompress
+from deadletters.payloads import decoders
+from queues.core.exceptions import PayloadUnreadable
+
+MAX_LINKED_TASKS = 50
+MAX_NAME_LENGTH = 200
+MAX_VALUES = 1_000_000
+
+_WORKFLOW_KEYS = ("callbacks", "errbacks", "chain", "chord")
+_UNKNOWN = (UNKNOWN_TASK, "")
+
+
+class _RepeatedKeys(dict[str, Any]):
+    """A JSON object that repeats a key. A worker uses the last value, but a page shows the first under that name."""
+
+
+class TaskMessage(NamedTuple):
+    """The call that a message makes.
+
+    Attributes:
+        name: None if only a body that cannot be read has the name.
+        workflow: The body's callbacks, errbacks, chain and chord, unless they are empty.
+        linked_tasks: The name and the queue, or "", of the other tasks that it can start. See `UNKNOWN_TASK`.
+        is_checked: The body could be read. Otherwise `args` and `kwargs` are None, and `workflow` is empty.
+    """
+
+    name: str | None
+    args: Any
+    kwargs: Any
+    workflow: dict[str, Any]
+    linked_tasks: list[tuple[str, str]]
+    is_checked: bool
+
+    def get_facts(self) -> dict[str, Any]:
+        """Return the keys that a letter's `origin` stores."""
+        facts = {"linked_tasks": self.linked_tasks, "is_unchecked": not self.is_checked}
+        return {key: value for key, value in facts.items() if value}
+
+
+def read_task(
+    body: bytes,
+    headers: Mapping[str, Any],
+    properties: Mapping[str, Any],
+    *,
+    is_for_celery: bool,
+    trusted_view: Any = None,
+) -> TaskMessage | None:
+    """Return the task in a message of protocol 2, protocol 1 or a mixture, or None if it has no task.
+
+    Args:
+        body: The stored bytes.
+        headers: The message's headers.
+        properties: The message's properties.
+        is_for_celery: A worker may publish the message to Celery, so it is a task even if it does not look like one.
+        trusted_view: The body as a worker with access to the database has decoded it. Names a pickle's linked tasks.
+    """
+    payload, content_type = _decode(body, headers, properties), _as_text(properties.get("content_type"))
+    fields = {**payload, **headers} if isinstance(payload, dict) else headers
+    name = _as_text(fields.get("task"))
+    if payload is None:
+        is_task = is_for_celery and (name or content_type in (JSON_TYPE, *OPAQUE_TYPES))
+        if not is_task and not (name and "id" in fields):
+            return None
+    else:
+        has_task_keys = "task" in headers or any(key in fields for key in ("args", "kwargs", *_WORKFLOW_KEYS))
+        if not name or not (("id" in fields and has_task_keys) or (is_for_celery and (has_task_keys or content_type))):
+            return None
+
+    match trusted_view if payload is None else payload:
+        case [args, kwargs, options]:
+            pass
+        case dict(options):
+            args, kwargs = options.get("args", []), options.get("kwargs", {})
+        case _:
+            args, kwargs, options = None, None, {OMITTED: ""}
+    # Celery merges the headers and the body into one request, so either can have a workflow.
+    request = {key: headers.get(key) for key in (*_WORKFLOW_KEYS, "headers", "stamps")}
+    try:
+        found = [*_find_in_options(options), *_find_in_options(request), *_find_in_built_in(name or "", kwargs, "")]
+    except RecursionError:
+        found = [_UNKNOWN]
+    links = list(dict.fromkeys(found))
+    if len(links) > MAX_LINKED_TASKS:
+        links = list(dict.fromkeys([*links[:MAX_LINKED_TASKS], _UNKNOWN]))
+    if type(payload) not in (list, dict) or type(args) is not list or type(kwargs) is not dict:
+        return TaskMessage(name, None, None, {}, links, is_checked=False)
+    workflow = {key: options[key] for key in _WORKFLOW_KEYS if isinstance(options, dict) and options.get(key)}
+    return TaskMessage(name, args, kwargs, workflow, links, is_checked=True)
+
+
+def _decode(body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]) -> Any:
+    """Return the body as kombu decodes it, or None if that is not certain."""
+    data, original = body, properties.get(ORIGINAL_PROPERTY)
+    # If the worker has decompressed the body, recovery compresses it again and replaces the header.
+    is_compressed = headers.get("compression") and not (isinstance(original, dict) and original.get("compression"))
+    if is_compressed and (data := decompress(headers, body, decoders.MAX_BYTES)) == body:
+        return None
+    # The AMQP client applies any codec, and UTF-7 or unicode_escape would give other JSON.
+    if str(properties.get("content_encoding") or "utf-8").lower() not in ("utf-8", "utf8", "binary"):
+        return None
+    content_type = properties.get("content_type") or JSON_TYPE
+    with suppress(ValueError, RecursionError, PayloadUnreadable):
+        if content_type == MSGPACK_TYPE:
+            return decoders.read_msgpack(data)
+        max_values = decoders.LIMITS.values if is_compressed else MAX_VALUES
+        if content_type == JSON_TYPE and sum(map(data.count, b",[{")) <= max_values:
+            return json.loads(data.decode(), object_pairs_hook=_build_object)
+    return None
+
+
+def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    members = dict(pairs)
+    return members if len(members) == len(pairs) else _RepeatedKeys(members)
+
+
+def _as_text(value: object) -> str | None:
+    """Bytes arrive as text if they pass through an AMQP broker."""
+    return value.decode(errors="replace") if isinstance(value, bytes) else value if isinstance(value, str) else None
+
+
+def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:
+    """Yield the tasks that a request, or the options of a signature, link to."""
+    if not options:
+        return
+    if not isinstance(options, Mapping) or OMITTED in options:
+        yield _UNKNOWN
+        return
+    for key in (*_WORKFLOW_KEYS, "link", "link_error"):
+        yield from _find_in_signatures(options.get(key), "")
+    for key in ("headers", "stamps"):  # They become the headers and options of the next message.
+        yield from _find_in_options(options.get(key))
+    if isinstance(headers := options.get("headers"), dict) and "task" in headers:  # It replaces that message's task.
+        yield from _find_in_signatures({"task": headers["task"]}, "")
+
+
+def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
+    """Yield the tasks of a signature or a list of them. `queue` is that of the chain or group around them."""
+    match value:
+        case list() | tuple():
+            for item in value:
+                yield from _find_in_signatures(item, queue)
+        case {"task": str(name)} if name == excerpt(name, MAX_NAME_LENGTH):
+            options, kind, kwargs = value.get("options"), value.get("subtask_type"), value.get("kwargs")
+            if isinstance(options, dict):
+                route = (_as_text(options.get(key)) for key in ("queue", "exchange", "routing_key"))
+                queue = excerpt(" / ".join(dict.fromkeys(filter(None, route))), MAX_NAME_LENGTH) or queue
+            if kind in ("chain", "group", "chord") and name == f"celery.{kind}" and isinstance(kwargs, dict):
+                yield from _find_in_signatures([kwargs.get(key) for key in ("tasks", "header", "body", OMITTED)], queue)
+            elif kind and (kind, name) != ("chunks", "celery.chunks"):
+                yield _UNKNOWN
+            elif name.startswith("celery."):
+                yield from _find_in_built_in(name, kwargs, queue)
+            else:
+                yield name, queue
+            yield from _find_in_options(options)
+        case _ if value:  # Celery makes a signature of much else, such as a bare name.
+            yield _UNKNOWN
+
+
+def _find_in_built_in(name: str, kwargs: Any, queue: str) -> Iterator[tuple[str, str]]:
+    """Yield the tasks that one of Celery's own tasks takes as arguments."""
+    if name in ("celery.map", "celery.starmap", "celery.chunks") and isinstance(kwargs, dict) and "task" in kwargs:
+        signature = kwargs["task"]
+        if isinstance(signature, dict) and str(signature.get("task")).startswith("celery."):
+            yield _UNKNOWN  # The items would name its tasks.
+        yield from _find_in_signatures(signature, queue)
+    elif name.startswith("celery.") and name not in ("celery.accumulate", "celery.backend_cleanup"):
+        yield _UNKNOWN
