@@ -3,7 +3,17 @@
 from django.urls import path, re_path, register_converter
 from django.urls.converters import StringConverter
 
-from deadletters.web import audit, common_attributes, exports, health, metrics, overview, sources, subjects
+from deadletters.web import (
+    audit,
+    common_attributes,
+    destinations,
+    exports,
+    health,
+    metrics,
+    overview,
+    sources,
+    subjects,
+)
 from deadletters.web.groups import detail as group_detail
 from deadletters.web.groups import listing as group_listing
 from deadletters.web.letters import actions as letter_actions
@@ -70,6 +80,7 @@ urlpatterns = [
     path("letters/<uuid:dead_letter_id>/edit", payload.edit, name="payload_edit"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>", payload.version, name="payload_version"),
     path("letters/<uuid:dead_letter_id>/versions/<int:number>/restore", payload.restore, name="payload_restore"),
+    path("letters/<uuid:dead_letter_id>/destination", destinations.choose_for_letter, name="letter_destination"),
     path("letters/<uuid:dead_letter_id>/purge", payload.purge, name="letter_purge"),
     path("letters/<uuid:dead_letter_id>/subject-rule", subject_rules.create, name="subject_rule_create"),
     path("letters/<uuid:dead_letter_id>/decide", letter_actions.triage, name="letter_set_status"),
@@ -94,6 +105,7 @@ urlpatterns = [
     path("runs/prepare", runs.create, name="run_create"),
     path("runs/<uuid:run_id>/", runs.detail, name="run_detail"),
     path("runs/<uuid:run_id>/preview", runs.preview, name="run_preview"),
+    path("runs/<uuid:run_id>/destination", destinations.choose_for_run, name="run_destination"),
     path("runs/<uuid:run_id>/patch", runs.edit_patch, name="run_patch"),
     path("runs/<uuid:run_id>/start", runs.start, name="run_start"),
     path("runs/<uuid:run_id>/state", runs.change_state, name="run_action"),

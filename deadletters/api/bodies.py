@@ -19,6 +19,7 @@ from deadletters.letters.services import MAX_NOTE
 from deadletters.recovery.services import CONFIRM_ABOVE
 
 CLEARABLE: Mapping[str, Any] = {"required": False, "allow_null": True}
+DESTINATION_HELP = "Send to this known queue of the source instead. Also needs `deadletters.edit_payload`."
 
 
 class TimeField(serializers.DateTimeField):
@@ -77,6 +78,10 @@ class RecoveryRequest(VersionedBody):
     acknowledge_warnings = serializers.BooleanField(
         required=False, help_text="You have read the record's `warnings`. Without it, the answer is 409 if it has any."
     )
+
+
+class LetterRecovery(RecoveryRequest):
+    destination = serializers.CharField(required=False, max_length=MAX_NAME, help_text=DESTINATION_HELP)
 
 
 class TriageChanges(VersionedBody):
@@ -142,6 +147,7 @@ class NewRun(CommentBody):
     filter = serializers.DictField(
         child=serializers.CharField(), required=False, allow_empty=False, help_text="Filters of the letter list."
     )
+    destination = serializers.CharField(required=False, max_length=MAX_NAME, help_text=DESTINATION_HELP)
 
     def validate_letters(self, ids: list[Any]) -> Letters:
         return Letters(ids=ids)

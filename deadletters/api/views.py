@@ -126,7 +126,7 @@ class LetterRecover(Endpoint):
     @Operation(
         id="recover_letter",
         permissions=(ACTIONS["recover"].permission,),
-        body=bodies.RecoveryRequest,
+        body=bodies.LetterRecovery,
         response=shapes.OUTCOME,
         status=HTTPStatus.ACCEPTED,
     )

@@ -112,6 +112,8 @@ ACTIONS = {
     "reveal": (gettext_lazy("Reveal"), gettext_lazy("Revealed %(field)s")),
     "export": (gettext_lazy("Export"), gettext_lazy("Exported the letter as %(format)s")),
     "download_payload": (gettext_lazy("Download payload"), gettext_lazy("Downloaded the unmasked payload")),
+    "choose_destination": (gettext_lazy("Choose destination"), gettext_lazy("Chose the destination %(destination)s")),
+    "reset_destination": (gettext_lazy("Reset destination"), gettext_lazy("Removed the choice of a destination")),
     "run_prepare": (gettext_lazy("Prepare run"), gettext_lazy("Prepared the run")),
     "run_patch": (gettext_lazy("Set patch"), gettext_lazy("Set a JSON Patch for the letters of the run")),
     "run_remove_patch": (gettext_lazy("Remove patch"), gettext_lazy("Removed the JSON Patch from the run")),

@@ -28,6 +28,7 @@ class Redelivery:
         token: Send it with the message if the source allows that, normally in the `TOKEN_HEADER` header.
         body: The original bytes, or the edited payload.
         is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
+        is_rerouted: The destination has changed since the import, so ignore any route in the properties.
     """
 
     id: UUID
@@ -39,6 +40,7 @@ class Redelivery:
     headers: Mapping[str, Any]
     properties: Mapping[str, Any]
     is_edited: bool
+    is_rerouted: bool = False
 
 
 def remove_failure_headers(headers: Mapping[str, Any]) -> dict[str, Any]:

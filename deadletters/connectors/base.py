@@ -1,20 +1,63 @@
 """The interface that a connector implements. It can be imported before Django is set up."""
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum, auto
 from functools import cached_property
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple, Self
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.redelivery import Redelivery
+from deadletters.common.text import excerpt
 from queues.core.outcomes import FailureReason
 
 
 class ConnectorError(Exception):
     """The source cannot be used. The message is shown to operators, so it should say what to check."""
+
+
+class Route(NamedTuple):
+    """The facts that decide where a letter is sent, stored as `origin["route"]`. An empty string means unknown.
+
+    Attributes:
+        chosen: An operator's choice.
+        failed_in: The queue where the message failed.
+        configured: The queue that the `destinations` option gives. `rules_digest` identifies that option's value.
+        guess: A queue where the message may have failed.
+        doubt: A warning about `failed_in` or `guess`.
+        imported: The destination at the time of the import, to which the stored properties route the message.
+        type, routing_key: The values that the rules of `destinations` match.
+    """
+
+    chosen: str = ""
+    failed_in: str = ""
+    configured: str = ""
+    rules_digest: str = ""
+    guess: str = ""
+    doubt: str = ""
+    imported: str = ""
+    type: str = ""
+    routing_key: str = ""
+
+    @classmethod
+    def load(cls, stored: Mapping[str, str] | None, destination: str | None) -> Self:
+        """Return a letter's route. A letter that has none failed in its destination."""
+        return cls(failed_in=destination or "", imported=destination or "") if stored is None else cls(**stored)
+
+    def as_json(self) -> dict[str, str]:
+        return {name: excerpt(value, 1_000) for name, value in self._asdict().items() if value}
+
+    @property
+    def destination(self) -> str | None:
+        return self.chosen or self.failed_in or self.configured or self.guess or None
+
+    @property
+    def warnings(self) -> list[str]:
+        """The doubt, unless an operator has decided or `destinations` names the same queue."""
+        is_settled = self.chosen or self.configured == (self.failed_in or self.guess)
+        return [self.doubt] if self.doubt and not is_settled else []
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -26,8 +69,9 @@ class ImportedMessage:
         decoded: For a body that is not JSON, the lists and dictionaries that its consumer has decoded. They are
             shown, searched and read by subject rules in its place, but never sent.
         type: The message type or task name.
-        destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, the letter
-            cannot be recovered, and `unrecoverable_reason` should say why.
+        destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, an operator
+            must choose one, unless `unrecoverable_reason` says why the message can never be sent.
+        route: Set by a `BrokerConnector`, whose `destination` is not always the queue where the message failed.
         consumer_queue: The name by which a Celery worker knows `destination`, if that is different.
         identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
             destination and body reopens the letter. Never derive it from the content. Without it, every import creates
@@ -59,6 +103,7 @@ class ImportedMessage:
     decoded: Any = None
     type: str
     destination: str | None
+    route: Route | None = None
     unrecoverable_reason: str = ""
     consumer_queue: str = ""
     identity: str | None = None
@@ -205,7 +250,8 @@ class Connector:
         polls: Whether the periodic task and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
-        supports_edits: Whether `redeliver` can send an edited body.
+        supports_edits: Whether `redeliver` can send an edited body, or to another destination.
+        uses_default_exchange: Whether `redeliver` replaces the AMQP exchange of a message, but keeps its routing key.
         carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
             enough to prove that the recovery has failed.
         sends_receipts: Whether consumers confirm every success. If so, a redelivered letter stays in Recovering until
@@ -217,6 +263,7 @@ class Connector:
     polls: bool = True
     imports_exclusively: ClassVar[bool] = True
     supports_edits: ClassVar[bool] = True
+    uses_default_exchange: ClassVar[bool] = False
     carries_tokens: ClassVar[bool] = True
     sends_receipts: bool = False
 
@@ -244,6 +291,14 @@ class Connector:
     def count_pending(self, cursor: Any) -> int | None:  # noqa: ARG002
         """Estimate how many messages `fetch` would yield, for the progress bar. Return None if that is unknown."""
         return None
+
+    def list_queues(self) -> Collection[str]:
+        """Return the destinations that an operator can choose, besides those where recent letters failed."""
+        return ()
+
+    def find_unconsumed(self, queues: Collection[str]) -> Collection[str]:  # noqa: ARG002
+        """Return those of the queues that nobody consumes, or raise `ConnectorError`. A page waits for the answer."""
+        return ()
 
     def redeliver(self, message: Redelivery) -> None:
         """Send a message to its destination once, and return only after the source has accepted it.

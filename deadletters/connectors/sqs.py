@@ -15,10 +15,11 @@ from typing import Any
 from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.connectors import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.aws_errors import read_failure
+from deadletters.connectors.base import Route
 from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
-from deadletters.connectors.options import check_queue_options
+from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.errors.fingerprints import CUSTOM_KEY
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
@@ -48,12 +49,11 @@ _MISSING_QUEUE = ("AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist"
 _TEMPORARY = ("RequestThrottled", "ThrottlingException", "KmsThrottled", "KMS.ThrottlingException", "ExpiredToken")
 
 
-class SQSConnector(Connector):
+class SQSConnector(BrokerConnector):
     """Receives from dead-letter queues, standard or FIFO. Credentials come from boto3's usual sources.
 
     Args:
-        queues: The names of the dead-letter queues to import.
-        destinations: The queue to redeliver to, by dead-letter queue. By default SQS is asked for the source queue.
+        queues, destinations, known_queues: See `BrokerConnector`.
         account_id: The AWS account that owns the queues, if it is not that of the credentials.
         visibility_timeout: Seconds after which SQS delivers a message again if the importer crashed.
         client: Arguments for `boto3.client`, such as `region_name` and `endpoint_url`.
@@ -66,16 +66,16 @@ class SQSConnector(Connector):
         name: str,
         *,
         queues: Sequence[str],
-        destinations: Mapping[str, str] | None = None,
+        destinations: Destinations | None = None,
+        known_queues: Sequence[str] = (),
         account_id: str | None = None,
         visibility_timeout: int = 60,
         client: Mapping[str, Any] | None = None,
     ) -> None:
-        super().__init__(name)
-        check_queue_options(queues, destinations)
+        super().__init__(name, queues, destinations, known_queues)
         if not isinstance(visibility_timeout, int) or not 1 <= visibility_timeout <= 43_200:
             raise ValueError("visibility_timeout must be a number of seconds from 1 to 43,200.")
-        self.queues, self.destinations, self.client_options = queues, destinations or {}, dict(client or {})
+        self.client_options = dict(client or {})
         self.account_id, self.visibility_timeout = account_id, visibility_timeout
         self._clients: dict[tuple[int, int], Any] = {}
         self._urls: dict[str, str] = {}
@@ -130,8 +130,8 @@ class SQSConnector(Connector):
         ).get("Messages"):
             converted = []
             for message in messages:
-                destination, doubts = self._find_destination(message, queue, list_sources)
-                converted.append(_convert(message, queue, destination, doubts, get_size_limit(destination)))
+                route, doubts = self._find_route(message, queue, list_sources)
+                converted.append(_convert(message, queue, route, doubts, get_size_limit(route.destination)))
             yield Batch(messages=converted, warnings=warnings, acknowledge=partial(self._delete, queue, messages))
             is_empty = False
         # An interrupted import or another consumer has these messages. The count lags behind our own deletions, so
@@ -140,26 +140,32 @@ class SQSConnector(Connector):
         if warnings or is_incomplete:
             yield Batch(warnings=warnings, is_incomplete=is_incomplete)
 
-    def _find_destination(
+    def rebuild_route(
+        self, destination: str, origin: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any]
+    ) -> Route:
+        was_guessed = any("may have failed elsewhere" in warning for warning in origin.get("warnings", ()))
+        return _build_route(headers, properties, [destination] if was_guessed else [])
+
+    def _find_route(
         self, message: Mapping[str, Any], queue: str, list_sources: Callable[[str], list[str]]
-    ) -> tuple[str | None, list[str]]:
-        """Return the queue to redeliver to, if there is one, and any warnings about it."""
-        reported = message["Attributes"].get("DeadLetterQueueSourceArn", "").rpartition(":")[2]
-        configured = self.destinations.get(queue)
+    ) -> tuple[Route, list[str]]:
+        """Return the route of a message, and any warnings about it."""
+        reported = _get_source_queue(message["Attributes"])
         sources = [reported] if reported else list_sources(queue)
-        destination = configured or (sources[0] if len(sources) == 1 else None)
+        task = open_envelope(message["Body"])
+        headers = task[1] if task else _read_attributes(message)
+        route = self.apply_rules(_build_route(headers, message["Attributes"], sources), queue, headers)
+        destination, warnings = route.destination, route.warnings
         if destination is None:
-            return None, []
-        warnings = []
-        # SNS or Lambda may have sent the message straight here. A failed import also raises the receive count.
-        if set(sources) - {destination} or not (reported or configured):
-            warnings.append(f'Recovery sends this message to "{destination}", but it may have failed elsewhere.')
+            return route, []
+        if len(sources) > 1 and len(self.rules[queue]) == 1:
+            warnings.append(f'Several queues use "{queue}", so it may not have failed in its destination.')
         if destination not in sources and not any(destination in list_sources(other) for other in self.queues):
             warnings.append(
                 f'"{destination}" has no known redrive policy that leads to an imported queue. If this message fails '
                 "again, it may not return."
             )
-        return destination, warnings
+        return route, warnings
 
     def _list_sources(self, queue: str) -> list[str]:
         """Return the queues whose redrive policy names a queue, or none if that may not be asked."""
@@ -240,11 +246,34 @@ class SQSConnector(Connector):
         return self._urls[queue]
 
 
+def _get_source_queue(system_attributes: Mapping[str, Any]) -> str:
+    return str(system_attributes.get("DeadLetterQueueSourceArn", "")).rpartition(":")[2]
+
+
+def _read_attributes(message: Mapping[str, Any]) -> dict[str, Any]:
+    attributes = message.get("MessageAttributes", {})
+    return {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
+
+
+def _get_type(headers: Mapping[str, Any]) -> str:
+    return next((headers[name] for name in ("ce-type", "type") if isinstance(headers.get(name), str)), "")
+
+
+def _build_route(headers: Mapping[str, Any], system_attributes: Mapping[str, Any], sources: Sequence[str]) -> Route:
+    route = Route(
+        failed_in=_get_source_queue(system_attributes), type=_get_type(headers) or str(headers.get("task", ""))
+    )
+    if route.failed_in or len(sources) != 1:
+        return route
+    # SNS or Lambda may have sent the message straight here. A failed import also raises the receive count.
+    return route._replace(guess=sources[0], doubt=f'SQS did not say whether it failed in "{sources[0]}" or elsewhere.')
+
+
 def _convert(
-    message: Mapping[str, Any], queue: str, destination: str | None, warnings: list[str], size_limit: int
+    message: Mapping[str, Any], queue: str, route: Route, warnings: list[str], size_limit: int
 ) -> ImportedMessage:
     system, attributes = message["Attributes"], message.get("MessageAttributes", {})
-    headers = {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
+    headers, destination = _read_attributes(message), route.destination
     attempts = int(system.get("ApproximateReceiveCount", 1)) - 1
     if failure := read_failure(headers, message["Body"]):
         reason = SourceReason.DEAD_LETTER_QUEUE
@@ -254,14 +283,11 @@ def _convert(
             message=f"The message was moved to the dead-letter queue {queue}.",
             detail={CUSTOM_KEY: f"sqs {destination or queue}"},
         )
-    message_type = next((headers[name] for name in ("ce-type", "type") if isinstance(headers.get(name), str)), None)
     imported = ImportedMessage(
         body=message["Body"].encode(),
-        type=message_type or destination or queue,
+        type=_get_type(headers) or destination or queue,
         destination=destination,
-        unrecoverable_reason=""
-        if destination
-        else "SQS did not report its source queue, and no destination is configured for its dead-letter queue.",
+        route=route,
         identity=message["MessageId"],
         token=headers.get(TOKEN_HEADER),
         headers=headers,

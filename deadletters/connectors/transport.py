@@ -22,6 +22,7 @@ SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'id
        CASE WHEN l.edited_version IS NULL THEN false ELSE (
             SELECT count(DISTINCT v.message_id) > 1 FROM deadletters_payload_versions v
              WHERE v.dead_letter_id = l.dead_letter_id AND v.version IN (1, l.edited_version)) END,
+       l.origin ? 'route' AND l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}',
        t.sent_at IS NOT NULL
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t
@@ -44,6 +45,7 @@ class _Letter(NamedTuple):
     metadata: str
     body: bytes
     is_edited: bool
+    is_rerouted: bool
     was_sent: bool
 
 
@@ -88,6 +90,7 @@ class ConnectorTransport:
             headers=typed_json.decode(metadata["headers"]),
             properties=typed_json.decode(metadata["properties"]),
             is_edited=letter.is_edited,
+            is_rerouted=letter.is_rerouted,
         )
         try:
             get_connector(letter.source).redeliver(redelivery)

@@ -26,6 +26,7 @@ class ConnectorState(models.Model):
         last_error: The masked error of the last failed import.
         has_backlog: The last import left failures in the source.
         warnings: Maps each current `Batch.warnings` sentence to the Unix time at which it was last reported.
+        rules_digest: Identifies the `destinations` that have been applied to the connector's letters.
         lease_id: Identifies the running import of a connector that imports exclusively.
         lease_expires_at: When another import may take over. Each batch extends it.
     """
@@ -41,6 +42,7 @@ class ConnectorState(models.Model):
     last_error_at = models.DateTimeField(null=True)
     has_backlog = models.BooleanField(db_default=False)
     warnings = models.JSONField(db_default=models.Value({}, models.JSONField()))
+    rules_digest = models.TextField(db_default="")
     lease_id = models.UUIDField(null=True)
     lease_expires_at = models.DateTimeField(null=True)
 

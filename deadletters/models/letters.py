@@ -32,6 +32,20 @@ HAS_OUTDATED_FINGERPRINT = (
 )
 """The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `sql/fingerprints.sql`."""
 
+ROUTABLE_REASONS = [
+    "The name of its destination is too long or has control characters.",
+    # Version 0.1.0 stored these.
+    "Its headers do not name the queue where it failed, and no destination is configured for its queue.",
+    "SQS did not report its source queue, and no destination is configured for its dead-letter queue.",
+    "The worker did not report its destination.",
+]
+IS_ROUTABLE = Q(origin__isnull=False) & (
+    Q(destination__isnull=False)
+    | ~Q(origin__has_key="unrecoverable_reason")
+    | Q(origin__unrecoverable_reason__in=ROUTABLE_REASONS)
+)
+"""The imported letters that can be sent once they have a destination. Must match `DeadLetter.is_routable`."""
+
 
 class RecoveryStatus(models.IntegerChoices):
     """The recovery state of a dead letter.
@@ -92,7 +106,7 @@ class DeadLetter(models.Model):
         decided_at: When an operator last released or reopened this letter.
         origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
             are `label`, `message_format`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
-            `unrecoverable_reason`, `warnings`, `is_read_only` and, for a Celery task, `side`, `sightings`,
+            `route`, `unrecoverable_reason`, `warnings`, `is_read_only` and, for a Celery task, `side`, `sightings`,
             `linked_tasks` and `is_unchecked`.
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
@@ -321,7 +335,16 @@ class DeadLetter(models.Model):
         """Why an imported letter cannot be recovered, or an empty string if it can. Not masked."""
         if self.origin is None or self.destination is not None:
             return ""
-        return self.origin.get("unrecoverable_reason") or gettext("Its source did not record a destination.")
+        if self.is_routable:
+            return gettext("The queue where it failed is unknown. A user who may edit payloads can choose one.")
+        return str(self.origin["unrecoverable_reason"])
+
+    @property
+    def is_routable(self) -> bool:
+        """True for an imported letter that can be sent once it has a destination."""
+        if self.origin is None:
+            return False
+        return self.destination is not None or self.origin.get("unrecoverable_reason") in (None, *ROUTABLE_REASONS)
 
     @property
     def refusal(self) -> str:

@@ -162,6 +162,7 @@ class RecoveryRun(models.Model):
     plan = models.JSONField()
     patch = models.TextField(db_default="")
     patched_by = models.TextField(db_default="")
+    destination = models.TextField(db_default="")  # An operator's choice, which each letter gets as it is sent.
     group_id = models.UUIDField(null=True)
     generation = models.TextField(null=True)
     generation_source = models.TextField(db_default="")  # The `Generation.source` of a retry's build.
@@ -268,6 +269,11 @@ class RecoveryRun(models.Model):
 
     def get_absolute_url(self) -> str:
         return reverse("deadletters:run_detail", args=[self.pk])
+
+    @property
+    def only_source(self) -> str:
+        """The source of all its letters, or an empty string if there may be several."""
+        return self.sources[0] if self.sources and len(self.sources) == 1 else ""
 
     @property
     def awaits_start(self) -> bool:

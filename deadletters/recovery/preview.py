@@ -10,6 +10,7 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
+from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE
 from deadletters.core.sections import load_section
 from deadletters.models import RecoveryRun, RunState
 from deadletters.operations.queries.workers import get_handled_lanes, get_workers
@@ -62,9 +63,10 @@ _RISK_LABELS = {
         gettext_noop("They will be dead-lettered again unless a handler is deployed."),
     ),
     "unclaimed": (
-        gettext_noop("No worker of the source consumes their queue"),
-        gettext_noop("The messages will wait for such a worker, until they time out."),
+        gettext_noop("Nobody consumes their queue"),
+        gettext_noop("Start a consumer, or choose another destination."),
     ),
+    "exchange": (gettext_noop("The exchange changes"), DEFAULT_EXCHANGE_NOTICE),
     "paused": (gettext_noop("Paused"), gettext_noop("The messages will wait for their queue to be resumed.")),
     "unreachable": (
         gettext_noop("Destination unreachable"),
@@ -165,6 +167,7 @@ def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -
         "failing_now": _load(risks.find_failing_now, run_id, now),
         "stream_blocked": _load(risks.find_blocked, run_id),
         "warnings": risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
+        "exchange": _load(risks.find_exchange_changes, run_id),
         "paused": _load(risks.find_paused, type_counts, now),
         "unreachable": _load(risks.find_unreachable, type_counts),
         "unclaimed": _load(risks.find_unclaimed, type_counts),

@@ -19,6 +19,7 @@ from uuid_utils.compat import uuid7
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, authorize_selection
 from deadletters.common.text import make_storable
+from deadletters.connectors import destinations
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.rights import get_allowed_sources
@@ -43,10 +44,11 @@ MAX_REASON_LENGTH = 1_000
 
 
 @transaction.atomic
-def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None = None) -> UUID:
+def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None = None, destination: str = "") -> UUID:
     """Create a run that selects its letters and then waits for `start`. Return its id.
 
     The run skips the letters of sources that the user may not recover. If that is all of them, it is refused.
+    For `destination`, see `set_destination`.
     """
     sources = get_allowed_sources(user, permissions.RECOVER)
     is_limited = not sources.is_all and user.has_perm(permissions.RECOVER)
@@ -59,6 +61,10 @@ def prepare(*, user: Any, scope: Scope, reason: str = "", group_id: UUID | None 
     log.record(
         actor=actor, action="run_prepare", run_id=run.pk, group_id=group_id, after=scope.as_json(), reason=reason
     )
+    if destination:
+        selected = [each.order_by().values_list("source_table", flat=True) for each in snapshot.get_querysets(scope)]
+        run.sources = sorted({name for names in selected for name in names.distinct() if name in sources})
+        _save_destination(user, run, destination, reason)
     if is_small:
         dispatch_run(run.pk)
     else:
@@ -117,6 +123,28 @@ def set_patch(*, user: Any, run_id: UUID, patch: Patch | None, row_version: int 
 
 
 @transaction.atomic
+def set_destination(
+    *, user: Any, run_id: UUID, destination: str, reason: str = "", row_version: int | None = None
+) -> None:
+    """Choose one of the source's known queues for all letters of a prepared run, or remove the choice with "".
+
+    The run selects its letters again, because it has skipped those without a destination. No letter changes until it
+    is sent. Also requires the permission to edit payloads. Raises `StaleChange` as `start` does.
+    """
+    authorize_ignoring_limits(user, permissions.EDIT_PAYLOAD)
+    _actor, run = _lock_unstarted(user, run_id, row_version)
+    _save_destination(user, run, destination, reason)
+    run.items.all().delete()
+    store.update_run(
+        run_id, state=RunState.PREPARING, snapshot_at=None, snapshot_size=None, warnings=[], warned_count=0
+    )
+    if (run.snapshot_size or 0) <= MAX_INLINE_SNAPSHOT:
+        dispatch_run(run_id)
+    else:
+        wakeups.wake_dispatcher()
+
+
+@transaction.atomic
 def start(
     *,
     user: Any,
@@ -130,8 +158,8 @@ def start(
     """Start a prepared run, immediately or at `plan.starts_at`.
 
     `count` is the number of letters that the user expects to send, and is required above `CONFIRM_ABOVE`.
-    A run with a patch also requires the permission to edit payloads. `acknowledge_warnings` says that the user has
-    read `RecoveryRun.warnings`.
+    A run with a patch or a destination also requires the permission to edit payloads. `acknowledge_warnings` says that
+    the user has read `RecoveryRun.warnings`.
 
     Raises:
         ValidationError: `count` is missing or wrong, there are unacknowledged warnings ("has_warnings"), or the plan
@@ -139,7 +167,7 @@ def start(
         StaleChange: `row_version` is given and the run has changed since that version.
     """
     actor, run = _lock_unstarted(user, run_id, row_version)
-    if run.patch:
+    if run.patch or run.destination:
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
         raise field_error("wait_seconds", refusal)
@@ -243,6 +271,22 @@ def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: A
         actor_id=actor.id,
         reason=make_storable(reason)[:MAX_REASON_LENGTH],
         **fields,
+    )
+
+
+def _save_destination(user: Any, run: RecoveryRun, destination: str, reason: str) -> None:
+    actor = authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
+    if destination:
+        destinations.check_choice(run.sources, destination)
+    store.update_run(run.pk, destination=destination, sources=run.sources)
+    log.record(
+        actor=actor,
+        action="choose_destination" if destination else "reset_destination",
+        run_id=run.pk,
+        group_id=run.group_id,
+        before={"destination": run.destination},
+        after={"destination": destination},
+        reason=reason,
     )
 
 

@@ -9,11 +9,13 @@ from django.db.models import Count, Max, OuterRef, QuerySet
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 
+from deadletters.connectors import destinations
 from deadletters.core.exceptions import error_message
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models.letters import ROUTABLE_REASONS
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.build_retries import build_retry_letters
@@ -36,7 +38,8 @@ WITH letters AS MATERIALIZED (
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERED} THEN 'recovered'
                 WHEN l.recovery_status = {RecoveryStatus.PERMANENTLY_FAILED} THEN 'given_up'
                 WHEN l.recovery_status = {RecoveryStatus.REDELIVERED} THEN 'redelivered'
-                WHEN l.origin IS NOT NULL AND l.destination IS NULL THEN 'no_destination'
+                WHEN l.origin IS NOT NULL AND l.destination IS NULL
+                     AND (%s = '' OR l.origin ->> 'unrecoverable_reason' <> ALL (%s::text[])) THEN 'no_destination'
            END AS skip_reason
       FROM ({{selection}}) AS selected(id)
      CROSS JOIN LATERAL (
@@ -94,7 +97,7 @@ UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, en
 
 
 def take_snapshot(run: RecoveryRun) -> None:
-    """Create the items of a locked run, in queue order, and mark the run ready. Takes no locks on letters.
+    """Create the items of a locked run, in queue order, and mark the run ready. Waits for no locks on letters.
 
     If the scope is invalid, empty, too large or too slow to query, the run ends with a stop reason instead.
     """
@@ -152,11 +155,15 @@ def _end(run: RecoveryRun, state: RunState, reason: StopReason, **params: object
 
 def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, list[str] | None]:
     """Insert up to `MAX_ITEMS` + 1 items. Return their number, and their sources among those that the run may send."""
-    queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in get_querysets(scope)]
+    querysets = get_querysets(scope)
+    for queryset in querysets:
+        destinations.refresh(queryset, MAX_ITEMS)
+    queries = [queryset.values("pk").order_by().query.sql_with_params() for queryset in querysets]
     selection = " UNION ALL ".join(f"({sql})" for sql, _ in queries)
     params = [param for _, query_params in queries for param in query_params]
     count, sources = fetch_all(
-        _INSERT_ITEMS_SQL.format(selection=selection), [run.sources, *params, MAX_ITEMS + 1, after, run.pk]
+        _INSERT_ITEMS_SQL.format(selection=selection),
+        [run.sources, run.destination, ROUTABLE_REASONS, *params, MAX_ITEMS + 1, after, run.pk],
     )[0]
     if isinstance(scope, Letters):
         count += execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})

@@ -7,8 +7,9 @@ from uuid import UUID
 from django.db.models import F
 from django.db.models.functions import Now
 
+from deadletters.connectors import destinations
 from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
 from queues.db import execute, fetch_all, fetch_value
@@ -70,6 +71,9 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     """Send the given waiting items, or none if `lock_groups` fails. The result is that of `send_items`."""
     if not lock_groups(item_ids):
         return {}, 0
+    if not run.destination:
+        letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
+        destinations.refresh(DeadLetter.objects.filter(pk__in=letter_ids))
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.BUILD_RETRY else None

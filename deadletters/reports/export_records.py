@@ -67,6 +67,7 @@ RUN = Shape(
     stop_reason=Text(),
     stop_message=Masked(),
     plan=Dict(Field(null=True)),
+    destination=Masked(help_text="The queue that an operator chose for its letters, if any."),
     group_id=Id(null=True),
     build=Text("generation", null=True),
     probes=Integer("probe_count", help_text="The letters sent to find out whether the error has cleared."),

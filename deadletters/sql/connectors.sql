@@ -114,7 +114,7 @@ END $$;
 
 -- Creates and reopens the letters of imported messages.
 --
--- A reopened letter keeps its body. With keeps_message, it also keeps its original headers and destination.
+-- A reopened letter keeps its body and any route. With keeps_message, it also keeps its original headers and destination.
 -- It keeps its warnings, because most of them stay true, and adds those of the new failure.
 --
 -- p_messages: array of objects, at most one per letter, built by connectors/importing/rows.py. token_id and token_cycle are set
@@ -180,9 +180,10 @@ BEGIN
                origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin - 'refusal' END || m.stamp
                         || deadletters_merge_warnings(l.origin, m.origin) || deadletters_get_worker(m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
-                                ELSE '{}' END,
-               destination = CASE WHEN NOT m.keeps_message THEN coalesce(m.destination, l.destination)
-                                  ELSE l.destination END,
+                                ELSE '{}' END
+                        || CASE WHEN l.origin ? 'route' THEN jsonb_build_object('route', l.origin -> 'route') ELSE '{}' END,
+               destination = CASE WHEN m.keeps_message OR l.origin ? 'route' THEN l.destination
+                                  ELSE coalesce(m.destination, l.destination) END,
                failure_reason = m.failure_reason, source_reason = m.source_reason, error_text = m.error_text,
                error_line = m.error_line, failure_detail = m.failure_detail,
                cause = 'imported', attempts_when_dlq = m.attempts, delays_when_dlq = 0, generation = m.generation,
@@ -280,6 +281,30 @@ BEGIN
     )
     UPDATE deadletters_recovery_items i SET state = j.outcome
       FROM judged j WHERE i.item_id = j.recovery_item_id AND i.state IN ('failed_again', 'failed_differently');
+END $$;
+
+-- Returns whether RabbitMQ would deliver a letter with a routing key that is not the name of its destination.
+CREATE FUNCTION deadletters_keeps_routing_key(p_metadata jsonb, p_origin jsonb, p_destination text) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT p_origin ->> 'message_format' IS DISTINCT FROM 'celery'
+           AND coalesce(p_metadata #>> '{properties, routing_keys, 0}',
+                        nullif(p_origin #>> '{route, routing_key}', p_origin ->> 'imported_from'))
+               NOT IN (p_destination, coalesce(p_origin #>> '{route, imported}', p_destination))
+$$;
+
+-- Gives letters the destination that an operator has chosen for their run. See Route in connectors/base.py.
+--
+-- p_messages: the eligible rows of deadletters_check_requests. The caller has locked the letters.
+CREATE FUNCTION deadletters_choose_destination(p_messages jsonb, p_destination text) RETURNS void
+LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    UPDATE wh_dead_letters l
+       SET destination = p_destination,
+           origin = jsonb_set(l.origin, '{route}', coalesce(l.origin -> 'route', jsonb_strip_nulls(
+                        jsonb_build_object('failed_in', l.destination, 'imported', l.destination)))
+                    || jsonb_build_object('chosen', p_destination))
+     WHERE l.dead_letter_id = ANY (ARRAY(
+           SELECT m.dead_letter_id FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid)));
 END $$;
 
 -- Inserts an outbox message that redelivers each imported letter through its connector. The body stays in the letter.

@@ -10,7 +10,7 @@
 --
 -- p_requests: array of {dead_letter_id, item_id, cycle, row_version, include_held, confirmed_at} in stream order. Only
 --     the first key is required. If cycle and row_version are given, the letter must still have them. confirmed_at is
---     when a user started the item's run.
+--     when a user started the item's run. If the run has a chosen destination, each request has it as destination.
 -- p_kind: the RunKind. A scheduled recovery counts against the letter's policy, unless an operator requested it or
 --     it is a probe. A build retry runs only on the build p_generation. Each kind has its rules in rejections.sql.
 -- Returns one row per request. outcome is 'sent' or an ItemReason (models/run_reasons.py); error_code is a SQLSTATE.
@@ -93,6 +93,9 @@ BEGIN
         v_sent := v_sent || ARRAY(SELECT deadletters_emit_wh_perspective_events(v_eligible, p_generation, p_now));
     END IF;
     IF 'connector' = ANY (v_sources) THEN
+        IF p_requests -> 0 ->> 'destination' <> '' THEN
+            PERFORM deadletters_choose_destination(v_eligible, p_requests -> 0 ->> 'destination');
+        END IF;
         v_sent := v_sent || ARRAY(SELECT deadletters_emit_redeliveries(v_eligible, p_generation, p_now));
     END IF;
 
@@ -124,7 +127,7 @@ BEGIN
            CASE
            WHEN l.dead_letter_id IS NULL THEN 'gone'
            WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
-           WHEN l.origin IS NOT NULL THEN CASE WHEN l.destination IS NULL THEN 'no_destination' END
+           WHEN l.origin IS NOT NULL THEN CASE WHEN coalesce(l.destination, r.destination, '') = '' THEN 'no_destination' END
            WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                THEN 'unsupported'
            WHEN r.item_id IS NOT NULL AND l.stream_id IS NOT NULL AND EXISTS (
@@ -137,7 +140,7 @@ BEGIN
            END AS rejection
       FROM jsonb_to_recordset(p_requests) AS r(
            dead_letter_id uuid, item_id uuid, cycle integer, row_version integer, include_held boolean,
-           confirmed_at timestamptz)
+           destination text, confirmed_at timestamptz)
       LEFT JOIN LATERAL (
            -- Copying the whole row is slow, and only letters with a stream need it.
            SELECT d.*, CASE WHEN d.stream_id IS NOT NULL THEN d END AS letter

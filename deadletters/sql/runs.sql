@@ -88,14 +88,14 @@ CREATE FUNCTION deadletters_send_recovery_items(
 ) RETURNS TABLE (source text, count bigint) LANGUAGE plpgsql AS $$
 #variable_conflict use_column
 DECLARE
-    v_confirmed_at timestamptz := (
-        SELECT r.confirmed_at FROM deadletters_recovery_runs r
+    v_run deadletters_recovery_runs := (
+        SELECT r FROM deadletters_recovery_runs r
          WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = p_items[1]));
     v_requests jsonb := (
         SELECT jsonb_agg(jsonb_build_object(
                    'dead_letter_id', i.dead_letter_id, 'item_id', i.item_id, 'cycle', i.cycle,
                    'row_version', i.row_version, 'include_held', p_include_held,
-                   'confirmed_at', v_confirmed_at) ORDER BY i.position)
+                   'destination', v_run.destination, 'confirmed_at', v_run.confirmed_at) ORDER BY i.position)
           FROM unnest(p_items) AS requested(id)
          CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = requested.id LIMIT 1) i
          WHERE i.state = 'waiting');

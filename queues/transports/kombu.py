@@ -78,9 +78,9 @@ def default_url() -> str:
     return str(current_app.connection_for_write().as_uri(include_password=True))
 
 
-def create_connection(url: str, *, heartbeat_seconds: int = 0) -> Connection:
-    """Return an unopened connection whose operations time out after TRANSPORT_TIMEOUT_SECONDS."""
-    timeout = conf().transport_timeout_seconds
+def create_connection(url: str, *, heartbeat_seconds: int = 0, timeout: float | None = None) -> Connection:
+    """Return an unopened connection whose operations time out, by default after TRANSPORT_TIMEOUT_SECONDS."""
+    timeout = timeout or conf().transport_timeout_seconds
     connection = Connection(url, connect_timeout=timeout, heartbeat=heartbeat_seconds)
     if connection.transport.driver_type == "amqp":
         connection.transport_options = {"confirm_publish": True, "read_timeout": timeout, "write_timeout": timeout}

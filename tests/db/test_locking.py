@@ -7,7 +7,9 @@ import pytest
 from django.db import connection, transaction
 from django.db.models import F
 from django.db.models.functions import Now
+from django.test import override_settings
 
+from deadletters.connectors import destinations
 from deadletters.connectors.remote import claims
 from deadletters.connectors.task_counts import add_counts
 from deadletters.letters.services import retention
@@ -103,6 +105,17 @@ def add_task_counts():
     count_tasks()
 
 
+def add_unrouted_letters():
+    add_letters()
+    DeadLetter.objects.update(source_table="sqs", origin={})
+
+
+def refresh_destinations():
+    config = {"BACKEND": "deadletters.connectors.sqs.SQSConnector", "OPTIONS": {"queues": ["errors"]}}
+    with override_settings(DEADLETTERS={"CONNECTORS": {"sqs": config}}):
+        destinations.refresh(DeadLetter.objects.all(), TAKEN)
+
+
 def call(function):
     return lambda: execute(f"SELECT {function}")
 
@@ -115,6 +128,7 @@ CASES = {
     "streams": (add_streams, lambda: claim_messages(Queue(INBOX), limit=TAKEN), ["wh_streams"]),
     "arrivals": (add_arrivals, call(f"queues_admit_arrivals('wh_inbox', {TAKEN})"), ["wh_arrivals"]),
     "checks": (add_deliveries, lambda: TaskDelivery.objects.filter(source="0").set_missed_checks(1), [DELIVERIES]),
+    "destinations": (add_unrouted_letters, refresh_destinations, [LETTERS]),
     "due": (add_letters, call(f"deadletters_due_letters({TAKEN})"), [LETTERS]),
     "retention_bytes": (add_expired_letters, lambda: next(retention.delete_expired(seconds=60), None), [LETTERS]),
     "overdue": (add_sent_items, call(f"deadletters_end_overdue_items({TAKEN})"), [LETTERS, ITEMS]),

@@ -93,6 +93,8 @@ ACCESS_RULES = {
     "run_list": page(),
     "run_create": page_action(permissions.RECOVER),
     "run_detail": page(),
+    "letter_destination": form_page(permissions.EDIT_PAYLOAD),
+    "run_destination": form_page(permissions.EDIT_PAYLOAD),
     "run_patch": form_page(permissions.EDIT_PAYLOAD),
     "run_preview": page(),
     "run_start": page_action(permissions.RECOVER),

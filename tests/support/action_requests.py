@@ -139,6 +139,8 @@ REQUEST_BUILDERS = {
     "group_bulk_triage": group_bulk_request,
     "group_merge": group_merge_request,
     "run_start": run_request("run_start", canary="0"),
+    "letter_destination": lambda _page, letter: (get_url("letter_destination"), {"row_version": letter.row_version}),
+    "run_destination": run_request("run_destination"),
     "run_patch": run_request("run_patch", patch='[{"op": "remove", "path": "/a"}]', step="save"),
     "run_action": run_pause_request,
     "pause_create": lambda _page, _letter: ("/queues/pause", {"scope": "inbox", "reason": "deploying"}),

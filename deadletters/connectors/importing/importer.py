@@ -14,6 +14,7 @@ from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls
+from deadletters.connectors import destinations
 from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
 from deadletters.connectors.importing import deaths
 from deadletters.connectors.importing.salvage import store_or_salvage
@@ -66,6 +67,7 @@ def run_import(
         is_unfinished = Q(lease_id__isnull=False) | Q(last_import_at=None) | Q(last_import_at__lt=F("started_at"))
         was_interrupted = ConnectorState.objects.filter(is_unfinished, name=connector.name).exists()
         with _lease(connector) as state:
+            destinations.refresh_source(connector)
             return _import_batches(connector, state, seconds, on_progress, was_interrupted=was_interrupted)
     except ImportRunning:
         raise

@@ -44,6 +44,7 @@ MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker
 _LOCK_CANDIDATES_SQL = """
 SELECT l.origin ->> 'side', l.origin ->> 'sightings',
        l.dead_letter_id, l.source_table, l.source_id, l.original_id, l.message_type, l.destination,
+       l.message_type IN (l.destination, l.origin ->> 'imported_from', l.origin #>> '{route, imported}') IS TRUE,
        l.origin ->> 'identity', l.origin ->> 'digest',
        encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
        ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
@@ -129,6 +130,7 @@ class Candidate(NamedTuple):
     original_id: UUID | None
     message_type: str
     destination: str | None
+    is_untyped: bool
     identity: str | None
     digest: str | None
     body_digest: str
@@ -184,12 +186,15 @@ class Candidate(NamedTuple):
         if is_same_task and arrival.side and self.side and Side.BROKER in (arrival.side, self.side):
             return True
         is_outbox_letter = self.digest is None  # Its destination is a route, not the consumer's queue.
-        if not is_outbox_letter and message.destination not in (None, self.destination):
+        queue = message.destination
+        if message.route:  # `destinations` does not say where the letter was sent.
+            queue = message.route.failed_in or None
+        if not is_outbox_letter and queue not in (None, self.destination):
             return False
         if self.message_type == (excerpt(message.type, MAX_TYPE_LENGTH) or "unknown"):
             return has_same_identity or self.has_body(message.body)
         # A message without a type is named after a queue, and a framework may record a type with only one failure.
-        is_untyped = message.type in (message.destination, message.imported_from), self.message_type == self.destination
+        is_untyped = message.type in (message.destination, message.imported_from), self.is_untyped
         return self.has_body(message.body) and (any(is_untyped) if has_same_identity else all(is_untyped))
 
 

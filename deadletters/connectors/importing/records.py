@@ -179,7 +179,6 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
         message_format=CELERY_FORMAT if is_task else "",
         identity=values.get("id") or record["record_id"],
         failure_id=record["record_id"],
-        unrecoverable_reason="" if message["destination"] else "The worker did not report its destination.",
         parameters=get_parameters(record),  # Invalid names are no reason to refuse a failure.
         headers=_decode_typed(values, "headers"),
         properties=_decode_typed(values, "properties"),

@@ -138,6 +138,7 @@ class RowBuilder:
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
             "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in warnings],
             "is_read_only": not self.connector.supports_edits,
+            "route": message.route and message.route._replace(imported=destination or "").as_json(),
             "side": arrival.side,
             "is_rejected": message.is_rejected,
             **(arrival.task.get_facts() if arrival.task else {}),

@@ -9,7 +9,7 @@ import os
 import re
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -39,9 +39,10 @@ from deadletters.client.messages import (
 )
 from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
 from deadletters.common.redelivery import remove_failure_headers
-from deadletters.connectors import TOKEN_HEADER, Batch, Connector, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.base import Route
 from deadletters.connectors.broker_tasks import get_task_id, identify_task
-from deadletters.connectors.options import check_queue_options
+from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.rabbitmq.headers import (
     Diagnosis,
@@ -62,6 +63,7 @@ ACK_TIMEOUT_SECONDS = 20
 RISKY_DELIVERY_COUNTS = range(10, 20)
 """Close to RabbitMQ's default limit of 20. A message with a higher count is in a queue without that limit."""
 QUEUE_CACHE_SECONDS = 5
+CONSUMER_CHECK_SECONDS = 2
 MAX_LOOKUP_BYTES = 200
 """RabbitMQ truncates an error that quotes longer names, and fails if the cut is inside a character."""
 
@@ -79,7 +81,6 @@ UNPAIRED_TASK_WARNING = (
 
 _ID_HEADERS = ("ce-id", "NServiceBus.MessageId")
 _RETRY_HEADER = re.compile("retry|retries|attempt", re.IGNORECASE)
-_NO_DESTINATION = "Its headers do not name the queue where it failed, and no destination is configured for its queue."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,8 +111,8 @@ class _Delivery:
 class _Session:
     """A broker connection, used by one thread at a time."""
 
-    def __init__(self, url: str, ssl: Mapping[str, Any]) -> None:
-        self.connection = connection = create_connection(url)
+    def __init__(self, url: str, ssl: Mapping[str, Any], timeout: float | None = None) -> None:
+        self.connection = connection = create_connection(url, timeout=timeout)
         framing = {"frame_handler": wire.create_frame_handler, "frame_writer": wire.create_frame_writer}
         connection.transport_options = {**(connection.transport_options or {}), **framing}
         if urlsplit(url).scheme == "amqps":
@@ -230,17 +231,17 @@ class _Backlog:
         self.remaining = max(state.message_count, 1)
 
 
-class RabbitMQConnector(Connector):
+class RabbitMQConnector(BrokerConnector):
     """Consumes dead-letter queues, classic or quorum. It never creates a queue, an exchange or a binding.
 
     Args:
         url: An `amqp://` or `amqps://` URL, including the virtual host.
-        queues: The dead-letter queues to import.
-        destinations: The queue to redeliver to, by dead-letter queue. By default it is read from each message.
+        queues, destinations, known_queues: See `BrokerConnector`.
         ssl: TLS options for py-amqp, such as `ca_certs`, `certfile` and `keyfile`.
     """
 
     label = "RabbitMQ"
+    uses_default_exchange = True
 
     def __init__(
         self,
@@ -248,16 +249,16 @@ class RabbitMQConnector(Connector):
         *,
         url: str,
         queues: Sequence[str],
-        destinations: Mapping[str, str] | None = None,
+        destinations: Destinations | None = None,
+        known_queues: Sequence[str] = (),
         ssl: Mapping[str, Any] | None = None,
     ) -> None:
-        super().__init__(name)
+        super().__init__(name, queues, destinations, known_queues)
         if not isinstance(url, str) or urlsplit(url).scheme not in ("amqp", "amqps"):
             raise ValueError("url must start with amqp:// or amqps://.")
         if ssl and urlsplit(url).scheme != "amqps":
             raise ValueError("url must start with amqps:// if ssl is set.")
-        check_queue_options(queues, destinations)
-        self.url, self.queues, self.destinations, self.ssl = url, queues, destinations or {}, ssl or {}
+        self.url, self.ssl = url, ssl or {}
         # Keyed by process id, because a forked child must not use its parent's sockets.
         self._idle_sessions: defaultdict[int, deque[_Session]] = defaultdict(deque)
         self._refused_users: set[object] = set()
@@ -266,6 +267,27 @@ class RabbitMQConnector(Connector):
         with closing(self._connect()) as session, suppress(OSError, AMQPError):  # `fetch` explains the error.
             return sum(int(session.inspect(queue).message_count) for queue in self.queues)
         return None
+
+    def find_unconsumed(self, queues: Collection[str]) -> Collection[str]:
+        try:
+            with closing(_Session(self.url, self.ssl, CONSUMER_CHECK_SECONDS)) as session:
+                return [queue for queue in queues if not session.count_consumers(queue)]
+        except (OSError, AMQPError) as error:
+            raise ConnectorError(self._describe_error(error)) from error
+
+    def rebuild_route(
+        self, destination: str, origin: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any]
+    ) -> Route:
+        warnings = " ".join(origin.get("warnings", ()))
+
+        def count_consumers(queue: str) -> int | None:
+            """Repeat the broker's answer at the time of the import, of which the warnings are the only record."""
+            if f'It expired in "{queue}"' in warnings:
+                return 0
+            return 1 if queue == destination or f'It failed in "{queue}"' in warnings else None
+
+        diagnosis = diagnose(headers, origin["imported_from"], count_consumers, self.queues)
+        return _build_route(diagnosis, headers, properties, properties.get("routing_keys", ()))
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
         """Yield the messages that are in the queues now. The queues take turns, so that a backlog delays no other.
@@ -374,15 +396,15 @@ class RabbitMQConnector(Connector):
     def _convert(self, session: _Session, delivery: _Delivery, *, may_be_stored: bool) -> ImportedMessage:
         queue, headers, properties = delivery.queue, delivery.headers, dict(delivery.properties)
         diagnosis = diagnose(headers, queue, session.count_consumers, self.queues)
-        destination, reason = self.destinations.get(queue) or diagnosis.queue, _NO_DESTINATION
+        route = self.apply_rules(_build_route(diagnosis, headers, properties, [delivery.routing_key]), queue, headers)
+        destination, reason = route.destination or "", ""
         if wire.UNREADABLE_HEADER in headers:
             destination, reason = "", "Its AMQP properties could not be decoded."
         if types := remove_failure_headers(properties.pop("header_types", {})):
             properties["header_types"] = types
-        warnings: list[str] = []
-        if destination:
-            route, warnings = _plan_route(session, delivery, diagnosis, destination, queue in self.destinations)
-            properties |= route
+        routing, warnings = _plan_route(session, delivery, diagnosis, destination)
+        properties |= routing
+        warnings = [*route.warnings, *warnings]
         message_id = properties.get("message_id")
         if task_id := get_task_id(headers, delivery.body, properties):
             headers = {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
@@ -391,9 +413,10 @@ class RabbitMQConnector(Connector):
                 warnings.append(UNPAIRED_TASK_WARNING)
         return ImportedMessage(
             body=delivery.body,
-            type=get_message_type(headers) or str(properties.get("type", "")) or destination or queue,
+            type=route.type or destination or queue,
             destination=destination or None,
-            unrecoverable_reason="" if destination else reason,
+            route=route,
+            unrecoverable_reason=reason,
             # An exchange can route copies of one message to several queues, and each copy can fail.
             identity=f"{destination or queue}/{message_id}" if message_id else None,
             token=get_own_token(headers, task_id or headers.get("id")),
@@ -416,11 +439,14 @@ class RabbitMQConnector(Connector):
         properties = dict(message.properties)
         # Read the original route. The destination counts as consumed, so that it is not taken for a delay queue.
         diagnosis = diagnose(message.headers, "", lambda queue: int(queue == message.destination))
+        keys = properties.get("routing_keys", ())
+        is_planned = "routing_keys" in properties and not message.is_rerouted
+        if message.is_rerouted:
+            keys = diagnosis.routing_keys or keys
+            headers.pop(ROUTING_HEADER, None)
         diagnosis = diagnosis if diagnosis.queue == message.destination else Diagnosis()
-        is_planned = "routing_keys" in properties
-        if not is_planned:  # The letter comes from a file or an earlier version.
-            properties |= {"routing_keys": diagnosis.routing_keys, "expiration": diagnosis.expiration}
-        keys = properties["routing_keys"]
+        if "routing_keys" not in properties:  # The letter comes from a file or an earlier version.
+            keys, properties["expiration"] = keys or diagnosis.routing_keys, diagnosis.expiration
         if task_id := get_task_id(headers, message.body, properties):
             # These headers also override the fields in the body of a protocol 1 task.
             headers, properties["expiration"] = restart_task(headers) | {RECOVERED_TASK_HEADER: task_id}, None
@@ -527,22 +553,30 @@ class RabbitMQConnector(Connector):
         return self._describe_error(error)
 
 
+def _build_route(
+    diagnosis: Diagnosis, headers: Mapping[str, Any], properties: Mapping[str, Any], delivery_keys: Sequence[str]
+) -> Route:
+    return Route(
+        failed_in="" if diagnosis.is_guess else diagnosis.queue,
+        guess=diagnosis.queue if diagnosis.is_guess else "",
+        doubt=diagnosis.doubt,
+        type=get_message_type(headers) or str(properties.get("type", "")),
+        routing_key=next(iter(diagnosis.routing_keys or delivery_keys), ""),
+    )
+
+
 def _plan_route(
-    session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str, is_configured: bool
+    session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str
 ) -> tuple[dict[str, Any], list[str]]:
     """Return the properties that route a recovery as the message was routed, and any warnings about it."""
     warnings, is_celery_task = [], bool(get_task_id(delivery.headers, delivery.body, delivery.properties))
-    if diagnosis.doubt and not is_configured:
-        warnings.append(diagnosis.doubt)
     if diagnosis.queue not in ("", destination):
-        if not diagnosis.doubt:
-            warnings.append(f'It failed in "{diagnosis.queue}", but the configured destination is "{destination}".')
         diagnosis = replace(diagnosis, routing_keys=(), expiration=None)
 
     keys = diagnosis.routing_keys
     if not keys and delivery.exchange:
         keys = [delivery.routing_key]  # Most consumers that move a message keep its key, as an alternate exchange does.
-    usable_keys = session.find_usable_keys(keys, destination)
+    usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
     # A dead-letter routing key replaces the message's own. Spring only adds a prefix to it.
     is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_name
     risk = "If it fails again, it may not return to the dead-letter queue."
@@ -564,7 +598,7 @@ def _plan_route(
 
     route: dict[str, Any] = {"routing_keys": usable_keys}
     if "expiration" in delivery.properties and not is_celery_task:
-        warnings.append(f'It can expire in "{destination}", and is then lost unless that queue dead-letters it.')
+        warnings.append("It can expire in its destination, and is then lost unless that queue dead-letters it.")
     elif diagnosis.expiration:
         route["expiration"] = diagnosis.expiration
     return route, warnings

@@ -33,6 +33,7 @@ class Diagnosis:
     Attributes:
         queue: Where the message failed, or "" if the headers do not say.
         doubt: A warning for the operator, if `queue` may be wrong.
+        is_guess: The message expired in `queue`, which may only delay retries.
         exchange: The exchange through which the message reached that queue, if known.
         routing_keys: The key with which the message reached that queue, then its CC keys. Empty if they are unknown.
         expiration: The `expiration` property that RabbitMQ removed when it dead-lettered the message.
@@ -42,6 +43,7 @@ class Diagnosis:
     failure: Failure | None = None
     queue: str = ""
     doubt: str = ""
+    is_guess: bool = False
     exchange: str = ""
     routing_keys: Sequence[str] = ()
     expiration: str | None = None
@@ -116,7 +118,7 @@ def _read_deaths(deaths: Sequence[Mapping[str, Any]], count_consumers: CountCons
         f'It expired in "{latest.queue}", which had no consumers at the time of the import. If that queue only delays '
         "retries, the message failed in another queue, and recovery may not reach it."
     )
-    return replace(latest, doubt=doubt)
+    return replace(latest, doubt=doubt, is_guess=True)
 
 
 def _read_earlier_failure(deaths: Sequence[Mapping[str, Any]]) -> Diagnosis | None:

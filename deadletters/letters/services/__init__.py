@@ -9,7 +9,7 @@ from deadletters.letters.services.edit import edit_payload, restore_payload
 from deadletters.letters.services.notes import MAX_NOTE, add_note, add_subject_note
 from deadletters.letters.services.purge import purge_letters
 from deadletters.letters.services.reveal import reveal_value
-from deadletters.letters.services.triage import RecoverResponse, change_letter, recover
+from deadletters.letters.services.triage import RecoverResponse, change_letter, choose_destination, recover
 
 __all__ = [
     "MAX_NOTE",
@@ -20,6 +20,7 @@ __all__ = [
     "add_subject_note",
     "bulk_triage",
     "change_letter",
+    "choose_destination",
     "edit_payload",
     "purge_letters",
     "recover",

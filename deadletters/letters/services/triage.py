@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
+from deadletters.connectors import destinations
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.wakeups import wake_scheduler
@@ -62,6 +63,7 @@ def recover(
     user: Any,
     reason: str = "",
     row_version: int | None = None,
+    destination: str = "",
     acknowledge_warnings: bool = False,
 ) -> RecoverResponse:
     """Send a letter's message back to its queue. A request that the letter's state rejects is audited too.
@@ -71,17 +73,23 @@ def recover(
         user: The acting user.
         reason: An optional comment for the audit log.
         row_version: The version of the letter that the user saw.
+        destination: First choose this queue. See `choose_destination`.
         acknowledge_warnings: The user has read the letter's warnings. Without it, a letter that has any is not sent.
 
     Raises:
         PermissionDenied: The user may not recover letters.
         DeadLetter.DoesNotExist: There is no such letter.
-        StaleChange: The letter no longer has `row_version`.
+        StaleChange: The letter no longer has `row_version`, or that version had another destination.
     """
     action = ACTIONS["recover"]
     actor = authorize_letter(user, action.permission, dead_letter_id)
     letter = _lock_letter(dead_letter_id, row_version)
     blocking_status = action.get_blocking_status(letter)
+    if destination and not blocking_status:
+        choose_destination(dead_letter_id=letter.pk, user=user, destination=destination, reason=reason)
+        letter = _lock_letter(letter.pk, None)
+    elif letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
+        letter = _lock_letter(letter.pk, row_version if letter.destination else None)
     warnings = [] if blocking_status or letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
     if warnings and not acknowledge_warnings:
         result = RecoverResult.HAS_WARNINGS
@@ -99,6 +107,33 @@ def recover(
     source = letter.source_table if letter.source_table in Source.values else Source.OUTBOX
     wakeups.wake(Source.INBOX if source == Source.BROKER else source)
     return RecoverResponse(result=result)
+
+
+@transaction.atomic
+def choose_destination(
+    *, dead_letter_id: UUID, user: Any, destination: str, reason: str = "", row_version: int | None = None
+) -> None:
+    """Make the recoveries of an imported letter go to one of its source's known queues, or remove the choice with "".
+
+    Raises:
+        PermissionDenied: The user may not edit the letter.
+        ValidationError: The queue is unknown, or the letter cannot be edited or sent.
+        StaleChange: The letter no longer has `row_version`.
+    """
+    actor = authorize_letter(user, ACTIONS["edit"].permission, dead_letter_id)
+    letter = _lock_letter(dead_letter_id, row_version)
+    ACTIONS["edit"].check_status(letter)
+    if destination:
+        if not letter.is_routable:
+            raise field_error("destination", _("cannot be chosen for this letter"))
+        destinations.check_choice([letter.source_table], destination)
+    before = {"destination": letter.destination}
+    destinations.decide(letter, destination)
+    letter.row_version += 1
+    letter.save(update_fields=destinations.COLUMNS)
+    apply_policies([letter.pk])
+    action, after = "choose_destination" if destination else "reset_destination", {"destination": letter.destination}
+    log.record(actor=actor, action=action, dead_letter_id=letter.pk, before=before, after=after, reason=reason)
 
 
 @transaction.atomic

@@ -10,6 +10,7 @@ from django.db import transaction
 from django.template.defaultfilters import pluralize
 
 from deadletters.audit.log import authorize_ignoring_limits, authorize_letter
+from deadletters.connectors import destinations
 from deadletters.core import permissions
 from deadletters.core.rights import SourceDenied, explain_refusal
 from deadletters.filters.selection import Letters, Matching, Scope
@@ -62,6 +63,7 @@ def register(subparsers: Any) -> None:
         type=parse_non_empty,
         help="apply a JSON Patch to each letter as it is sent; - reads standard input",
     )
+    parser.add_argument("--to", metavar="QUEUE", type=parse_non_empty, help="send to another known queue of the source")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--dry-run", action="store_true", help="print the preview and discard the run")
     mode.add_argument("--wait", action="store_true", help="wait, and exit with 0 only if every letter is recovered")
@@ -99,10 +101,14 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
         dead_letter_id=letter_id,
         user=context.user,
         reason=context.options.comment,
+        destination=context.options.to or "",
         acknowledge_warnings=context.options.acknowledge_warnings,
     )
     if recovery.warnings:
         context.write_message("\n".join([*(f"Warning: {warning}" for warning in recovery.warnings), NOT_ACKNOWLEDGED]))
+    if recovery.is_sent:
+        for notice in destinations.get_notices(DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)):
+            context.write_message(f"Warning: {notice}")
     if recovery.is_sent and context.options.wait:
         return wait_for_letter(context, letter_id)
 
@@ -125,7 +131,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
     if not (options.yes or options.dry_run or sys.stdin.isatty()):
         raise UsageError(f"{scope.describe()}: pass --yes to confirm the recovery.")
 
-    run_id = services.prepare(user=context.user, scope=scope, reason=options.comment)
+    run_id = services.prepare(user=context.user, scope=scope, reason=options.comment, destination=options.to or "")
     run = wait_for_snapshot(context, run_id)
     if run.state != RunState.READY:
         write_run(context, run_id)

@@ -19,6 +19,9 @@ WITH items AS MATERIALIZED (
     SELECT dead_letter_id, position, stream_id, cycle, row_version FROM deadletters_recovery_items
      WHERE run_id = %(run)s AND state = 'waiting' ORDER BY position LIMIT %(max_items)s)
 """
+DESTINATION_SQL = """
+coalesce((SELECT nullif(destination, '') FROM deadletters_recovery_runs WHERE run_id = %(run)s), l.destination)
+"""
 
 
 @dataclass(frozen=True)
@@ -61,12 +64,12 @@ def is_truncated(run_id: UUID) -> bool:
 
 def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
     """Count letters by source, type and target, largest count first."""
-    sql = """
-        SELECT l.source_table, left(l.message_type, 500), left(coalesce(l.destination, l.perspective_name, ''), 500),
-               count(*)
+    sql = f"""
+        SELECT l.source_table, left(l.message_type, 500),
+               left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500), count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT %(limit)s
-    """
+    """  # noqa: S608 - built from constants
     return [TypeCount(*row) for row in query_items(sql, run_id, limit=MAX_TYPE_COUNTS)]
 
 

@@ -13,12 +13,13 @@ from typing import NamedTuple
 from uuid import UUID
 
 from deadletters.client.messages import EXPECTED_KEY, UNKNOWN_TASK
-from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors import ConnectorError
+from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.task_messages import MAX_LINKED_TASKS
-from deadletters.models import RecoveryRun, RecoveryStatus, RemoteSource, SourceWorker
+from deadletters.models import RecoveryRun, RecoveryStatus
 from deadletters.operations.queries import pauses
-from deadletters.recovery.queries.preview import TypeCount, query_items
+from deadletters.recovery.queries.preview import DESTINATION_SQL, TypeCount, query_items
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import BROKER, INBOX, OUTBOX, PERSPECTIVES
 from queues.models import CircuitState, Destination
@@ -146,15 +147,29 @@ def find_unhandled(type_counts: Sequence[TypeCount], handled: Mapping[str, set[s
     return _summarize({lane: n for lane, n in lanes.items() if lane.name not in handled.get(lane.queue, {lane.name})})
 
 
-def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected:
-    """Find letters of remote sources whose destination no live worker of that source claims."""
-    remote = set(RemoteSource.objects.values_list("name", flat=True))
-    live = SourceWorker.objects.live().filter(source__in=remote & {row.source for row in type_counts})
-    claimed = {(source, name) for source, names in live.values_list("source", "destinations") for name in names}
+def find_exchange_changes(run_id: UUID) -> Affected:
+    """Find letters that would arrive with an exchange and routing key that together reach no queue."""
+    sources = [name for name, connector in get_connectors().items() if connector.uses_default_exchange]
+    sql = f"""
+        SELECT count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         WHERE l.source_table = ANY (%(sources)s)
+           AND deadletters_keeps_routing_key(l.metadata, l.origin, {DESTINATION_SQL})
+    """  # noqa: S608 - built from constants
+    return Affected(count=query_items(sql, run_id, sources=sources)[0][0] if sources else 0)
+
+
+def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
+    """Find imported letters whose destination nobody consumes. Return None if a broker cannot be asked."""
     counts: Counter[_Lane] = Counter()
-    for row in type_counts:
-        if row.source in remote and row.target and (row.source, row.target) not in claimed:
-            counts[_Lane(OUTBOX, f"{row.source}: {row.target}")] += row.count
+    for source, connector in load_all_connectors().items():
+        rows = [row for row in type_counts if row.source == source and row.target]
+        try:
+            unconsumed = connector.find_unconsumed({row.target for row in rows}) if rows else ()
+        except ConnectorError:
+            return None
+        for row in rows:
+            if row.target in unconsumed:
+                counts[_Lane(OUTBOX, f"{source}: {row.target}")] += row.count
     return _summarize(counts)
 
 

@@ -63,6 +63,7 @@ WITH wanted (fingerprint) AS MATERIALIZED (
     (SELECT run_id FROM mixed_runs ORDER BY created_at DESC LIMIT %(runs)s))
 SELECT r.run_id, r.kind, r.state, r.scope, r.scope_label, r.plan, r.group_id, r.generation, r.actor, r.reason,
        r.created_at, r.starts_at, r.started_at, r.finished_at, r.snapshot_size, r.stop_reason, r.stop_params,
+       r.destination,
        CASE WHEN r.group_id = ANY (%(group_ids)s) THEN
            (SELECT jsonb_object_agg(c.state, c.count)::text
               FROM (SELECT i.state, count(*) FROM deadletters_recovery_items i WHERE i.run_id = r.run_id GROUP BY 1) c)

@@ -43,6 +43,8 @@ PAGE_URL_NAMES = {
     "run_detail",
     "run_preview",
     "run_patch",
+    "run_destination",
+    "letter_destination",
     "audit_list",
     "queue_overview",
     "message_list",

@@ -30,7 +30,14 @@ from deadletters.payloads.patches import set_arguments
 from deadletters.web.common.forms import ActionForm, SeenField
 from queues.masking.text import mask_text
 
-STATE_COLUMNS = ("recovery_status", "operator_disposition", "decided_at", "occurrence_count", "edited_version")
+STATE_COLUMNS = (
+    "recovery_status",
+    "operator_disposition",
+    "decided_at",
+    "occurrence_count",
+    "edited_version",
+    "destination",
+)
 
 
 def get_action_digest(action: Action, letters: Iterable[DeadLetter]) -> str:
@@ -55,6 +62,7 @@ def describe_state(letter: DeadLetter) -> dict[str, str]:
         _("Times dead-lettered"): letter.occurrence_count,
         _("Error"): get_error_line(mask_field(letter.error_text)),
         _("Payload version"): letter.edited_version or 1,
+        _("Destination"): letter.destination,
         _("Decision"): letter.get_operator_disposition_display(),
         _("Owner"): letter.owner,
         _("Muted until"): letter.muted_until

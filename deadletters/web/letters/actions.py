@@ -43,7 +43,7 @@ RECOVER_MESSAGES = {
     RecoverResult.CONFLICT: gettext_lazy("Not sent: a message with the same ID is already in the queue."),
     RecoverResult.UNSUPPORTED: gettext_lazy("Not sent: letters from this source cannot be recovered here."),
     RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already redelivered this letter at %(at)s."),
-    RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination."),
+    RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination. Its page says what to do."),
     RecoverResult.HAS_WARNINGS: gettext_lazy("Not sent: %(warnings)s To send it anyway, recover it on its own page."),
     RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
     RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again later."),

@@ -17,6 +17,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.audit.log import authorize
 from deadletters.common.calls import read_arguments
+from deadletters.connectors import destinations
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.labels import display_name
@@ -89,6 +90,7 @@ def get_permitted_letter(request: HttpRequest, dead_letter_id: UUID, action: Act
 def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     """Return a letter. With `lock`, it cannot change until the request ends."""
     try:
+        destinations.refresh(DeadLetter.objects.filter(pk=dead_letter_id))
         return queries.get_letter(dead_letter_id, lock=lock)
     except DeadLetter.DoesNotExist as exc:
         raise Http404 from exc
@@ -199,6 +201,8 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
     }
+    if letter.is_routable and ACTIONS["recover"].applies_to(letter):
+        context |= {"shows_destination": True, "destination_notices": destinations.get_notices(letter)}
     if (filters := _get_list_filter(request)) is not None:
         context["list_filter"] = filters
         context["filter_objects"] = filter_objects.get_filter_objects(filters)

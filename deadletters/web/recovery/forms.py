@@ -109,6 +109,7 @@ class StartForm(VersionedActionForm):
         super().__init__(*args, **kwargs)
         connectors = load_all_connectors()
         self.has_workers = any(connectors[name].kind.is_worker for name in sources if name in connectors)
+        self.is_routable = len(sources) == 1 and sources[0] in connectors and connectors[sources[0]].supports_edits
         self.wait_refusal = probes.explain_refusal(sources)
         self.fields["count"].initial = letter_count
         if letter_count > TYPE_COUNT_ABOVE:

@@ -42,6 +42,7 @@ from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
 from deadletters.web.recovery.forms import PatchForm, RunActionForm, StartForm
 from queues import heartbeat
+from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
 MAX_INLINE_PREVIEW = 2_000
@@ -215,10 +216,12 @@ def edit_patch(request: HttpRequest, run_id: UUID) -> HttpResponse:
 
 
 def _add_patch_conflict(form: VersionedActionForm, run: RecoveryRun) -> None:
-    """Report a stale form. Only the patch of a run can change before its start."""
+    """Report a stale form. Only the patch and the destination of a run can change before its start."""
     run.refresh_from_db()
-    patch = _("Set by %(user)s") % {"user": run.patched_by} if run.patch else _("Removed")
-    form.add_conflict([FieldChange(_("JSON Patch"), None, patch)], row_version=run.row_version)
+    patch = _("Set by %(user)s") % {"user": run.patched_by} if run.patch else _("None")
+    destination = mask_text(run.destination) or _("Default")
+    changes = [FieldChange(_("JSON Patch"), None, patch), FieldChange(_("Destination"), None, destination)]
+    form.add_conflict(changes, row_version=run.row_version)
 
 
 def _render_state_conflict(request: HttpRequest, run: RecoveryRun) -> HttpResponse:

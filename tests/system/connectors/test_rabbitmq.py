@@ -14,13 +14,16 @@ from django.db import OperationalError, connection
 from kombu import Connection, Producer
 
 from deadletters.client.messages import ROUTING_HEADER, get_own_token
-from deadletters.connectors import TOKEN_HEADER, ConnectorError
+from deadletters.connectors import TOKEN_HEADER, ConnectorError, destinations
 from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.rabbitmq import connector as rabbitmq
 from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.registry import get_connector
-from deadletters.letters.services import edit
+from deadletters.filters.selection import Letters
+from deadletters.letters.services import choose_destination, edit
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
+from deadletters.recovery.preview import build_preview
+from deadletters.recovery.services import prepare
 from queues.core.outcomes import FailureReason
 from queues.testing import drain
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
@@ -296,8 +299,7 @@ def test_message_from_an_alternate_exchange_needs_a_configured_destination(broke
     assert import_letter(broker).unrecoverable_reason
 
     connect(broker, destinations={broker.dlq: broker.work})
-    broker.publish(shop, KEY)
-    letter = recover_and_drain(import_from_source()[1], lea)
+    letter = recover_and_drain(import_from_source()[0], lea)
 
     assert get_warnings(letter)
     assert broker.take(broker.work).delivery_info["routing_key"] == KEY
@@ -311,12 +313,66 @@ def test_message_whose_consumer_seems_to_publish_retries_gets_a_warning(broker):
     assert "x-retry-count" in get_warnings(import_letter(broker))[0]
 
 
-def test_configured_destination_that_contradicts_the_broker_gets_a_warning(broker, connect):
+def test_queue_where_a_message_failed_precedes_the_configured_destination(broker, connect):
     broker.declare_simple()
     connect(broker, destinations={broker.dlq: "other"})
     fail(broker)
 
-    assert broker.work in get_warnings(import_letter(broker))[0]
+    letter = import_letter(broker)
+
+    assert (letter.destination, get_warnings(letter)) == (broker.work, [])
+
+
+def test_import_applies_new_rules_to_existing_letters(broker, connect):
+    errors = broker.exchange("errors", "fanout")
+    broker.queue("dlq", (errors, ""))
+    for key in ("ship.parcel", "bill.card", "other"):
+        broker.publish(errors, key)
+    broker.wait_for(3)
+    import_from_source()
+
+    connect(
+        broker, destinations={broker.dlq: [{"routing_key": f"{name}.*", "queue": name} for name in ("ship", "bill")]}
+    )
+
+    assert [letter.destination for letter in import_from_source()] == ["ship", "bill", None]
+
+
+@pytest.mark.parametrize("first", ["rejected", "parked", "configured"])
+def test_chosen_queue_alone_gets_the_message_whose_failures_reopen_the_letter(broker, connect, lea, first):
+    broker.declare_simple()
+    big = broker.queue("big", dead_letter_exchange="", dead_letter_routing_key=broker.dlq)
+    connect(broker, known_queues=[big], destinations={broker.dlq: broker.work} if first == "configured" else None)
+    if first == "rejected":
+        fail(broker, message_id="m")
+    else:
+        broker.publish("", broker.dlq, message_id="m")
+    letter = import_letter(broker)
+    choose_destination(dead_letter_id=letter.pk, user=lea, destination=big)
+
+    recover_and_drain(letter, lea)
+    broker.reject(big)
+    recover_and_drain(import_letter(broker), lea)
+    broker.publish("", broker.dlq, headers=broker.take(big).headers, message_id="m")
+
+    letter = import_letter(broker)
+    assert (letter.occurrence_count, letter.destination, broker.count(broker.work)) == (3, big, 0)
+
+
+def test_operator_is_told_of_a_queue_without_consumers_and_of_the_changed_exchange(broker, lea):
+    shop = declare_shop(broker, dead_letter_exchange="", dead_letter_routing_key=broker.queue("dlq"))
+    broker.publish(shop, KEY)
+    broker.reject(broker.work)
+    letter = import_letter(broker)
+    run_id = prepare(user=lea, scope=Letters(ids=[letter.pk]))
+
+    def check():
+        risks = {risk.key for risk in build_preview(run_id).risks if risk.count}
+        return risks & {"unclaimed", "exchange"}, len(destinations.get_notices(letter))
+
+    assert check() == ({"unclaimed", "exchange"}, 2)
+    broker.channel.basic_consume(broker.work)
+    assert check() == ({"exchange"}, 1)
 
 
 # Content

@@ -58,28 +58,36 @@ def test_fifo_messages_return_to_their_group_in_order(sqs_fifo, lea):
 
 
 @pytest.mark.slow
-def test_source_queue_is_not_guessed_if_several_share_the_dead_letter_queue(sqs):
+def test_source_queue_is_not_guessed_if_several_share_the_dead_letter_queue(sqs, connect, lea):
     sqs.create_source_queue(f"{sqs.queue}-other")
     sqs.add_failures(1)
 
     assert import_from_source()[0].unrecoverable_reason
 
+    connect(sqs, destinations={sqs.dead_letter_queue: sqs.queue})
+    recover_and_drain(import_from_source()[0], lea)
+    sqs.fail_redelivered()
+    assert [letter.occurrence_count for letter in import_from_source()] == [2]
+
 
 @pytest.mark.slow
 def test_doubts_about_the_destination_or_the_way_back_are_warnings(sqs, connect):
+    def get_warnings():
+        return [letter.origin.get("warnings", []) for letter in import_from_source()]
+
     sqs.client.set_queue_attributes(QueueUrl=sqs.url, Attributes={"MaximumMessageSize": "1024"})
     sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="from a topic")
     sqs.client.receive_message(QueueUrl=sqs.dead_letter_url, VisibilityTimeout=0)  # As a failed import does.
-    import_from_source()
+    (sent_directly,) = get_warnings()
     connect(sqs, destinations={sqs.dead_letter_queue: sqs.queue})
     sqs.add_failures(1)
     sqs.client.send_message(QueueUrl=sqs.url, MessageBody="x" * 1_000)
     sqs.fail_redelivered()
-    import_from_source()
+    _, moved, large = get_warnings()
     sqs.add_failures(1)
     connect(sqs, destinations={sqs.dead_letter_queue: "elsewhere"})
 
-    sent_directly, moved, large, misrouted = (letter.origin.get("warnings", []) for letter in import_from_source())
+    *_, misrouted = get_warnings()
 
     assert (moved, len(sent_directly), large, len(misrouted)) == ([], 1, [NO_ROOM_WARNING], 2)
 

@@ -133,6 +133,7 @@ def test_fragment_urls_lead_to_a_full_page_without_htmx(page, urls):
 NEEDED_PERMISSIONS = {
     **dict.fromkeys(["letter_row_action", "letter_set_status", "letter_assign", "letter_mute"], (permissions.TRIAGE,)),
     "bulk_apply": (permissions.TRIAGE,),
+    "run_destination": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
     "run_patch": (permissions.EDIT_PAYLOAD, permissions.RECOVER),
 }
 """What the sample request needs, for URLs where that is not simply the one permission of their access rule."""

@@ -1,0 +1,79 @@
+"""The options that the connectors for dead-letter queues share."""
+
+from collections.abc import Collection, Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import Any
+
+from deadletters.connectors.base import Connector, Route
+from deadletters.core.digests import get_digest
+
+Destinations = Mapping[str, str | Sequence[Mapping[str, Any]]]
+
+
+class BrokerConnector(Connector):
+    """Imports dead-letter queues, whose messages do not always name the queue where they failed.
+
+    Args:
+        queues: The dead-letter queues to import.
+        destinations: Where such messages go, by dead-letter queue: a queue's name, or a list of rules. The first rule
+            whose patterns for `type`, `routing_key` and `headers` all match gives its `queue`.
+        known_queues: Further queues that an operator can choose.
+    """
+
+    def __init__(
+        self, name: str, queues: Sequence[str], destinations: Destinations | None, known_queues: Sequence[str]
+    ) -> None:
+        super().__init__(name)
+        if not (queues and _are_names(queues)):
+            raise ValueError("queues must be a list of queue names.")
+        if not _are_names(known_queues) or set(known_queues) & set(queues):
+            raise ValueError("known_queues must be a list of the names of queues that are not imported.")
+        if not isinstance(destinations, Mapping | None) or set(destinations or ()) - set(queues):
+            raise ValueError("destinations must map names in queues to the queues that their messages came from.")
+        self.queues, self.known_queues = queues, known_queues
+        self.rules = {queue: _parse_rules(value) for queue, value in (destinations or {}).items()}
+        self.rules_digest = get_digest(self.rules)
+
+    def list_queues(self) -> Collection[str]:
+        return {*self.known_queues, *(rule["queue"] for rules in self.rules.values() for rule in rules)}
+
+    def apply_rules(self, route: Route, dead_letter_queue: str, headers: Mapping[str, Any]) -> Route:
+        """Return the route with the queue that `destinations` now gives for its message."""
+        route = route._replace(configured="", rules_digest=self.rules_digest)
+        for rule in self.rules.get(dead_letter_queue, ()):
+            tests = [(route.type, rule.get("type", "*")), (route.routing_key, rule.get("routing_key", "*"))]
+            tests += [(headers.get(name), pattern) for name, pattern in rule.get("headers", {}).items()]
+            if all(_matches(value, pattern) for value, pattern in tests):
+                return route._replace(configured=rule["queue"])
+        return route
+
+    def rebuild_route(
+        self, destination: str, origin: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any]
+    ) -> Route:
+        """Return the route of a letter of version 0.1.0, which stored only a destination. Do not ask the broker."""
+        raise NotImplementedError
+
+
+def _are_names(values: object) -> bool:
+    return isinstance(values, list | tuple) and all(isinstance(value, str) and value for value in values)
+
+
+def _parse_rules(value: object) -> Sequence[Mapping[str, Any]]:
+    rules = value if isinstance(value, list | tuple) else [{"queue": value}]
+    for rule in rules:
+        if not (
+            isinstance(rule, Mapping)
+            and rule.keys() <= {"queue", "type", "routing_key", "headers"}
+            and isinstance(headers := rule.get("headers", {}), Mapping)
+            and _are_names([rule.get("queue"), rule.get("type", "*"), rule.get("routing_key", "*"), *headers.values()])
+        ):
+            raise ValueError(
+                "destinations must give a queue's name or a list of rules. A rule has a queue, and can have text "
+                "patterns for type, routing_key and each of its headers."
+            )
+    return rules
+
+
+def _matches(value: object, pattern: str) -> bool:
+    text = value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+    return value is not None and fnmatchcase(text, pattern)

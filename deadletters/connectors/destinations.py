@@ -1,0 +1,148 @@
+"""Keep each imported letter's `destination` equal to the decision of its `Route`, and list the queues to choose from.
+
+The decision is stored because lists, policies and the outbox read it in SQL. It is made again whenever `destinations`
+has changed: by the next import, before a run's snapshot, and before a letter is shown or sent.
+"""
+
+import json
+import re
+from collections.abc import Collection
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import Q, QuerySet
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
+from deadletters.common import typed_json
+from deadletters.connectors.base import Connector, ConnectorError, Route
+from deadletters.connectors.brokers import BrokerConnector
+from deadletters.connectors.registry import get_connectors, load_all_connectors
+from deadletters.core.exceptions import field_error
+from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
+from deadletters.models.letters import IS_ROUTABLE
+from deadletters.policies.decisions import apply_policies
+from queues.db import fetch_value
+from queues.masking.text import mask_text
+
+BATCH_SIZE = 500
+MAX_REFRESHED_PER_IMPORT = 5_000
+RECENT_LETTERS = 1_000
+MAX_NAMED_QUEUES = 20
+COLUMNS = ("destination", "origin", "row_version")
+
+DEFAULT_EXCHANGE_NOTICE = gettext_noop(
+    "A recovery arrives through the default exchange, with its original routing key. If the consumer retries by "
+    "publishing to the exchange and routing key of the delivery, that retry is lost."
+)
+
+_SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
+_OBSOLETE_WARNING = re.compile('^Recovery sends this message to "|", but the configured destination is "')
+
+
+def decide(letter: DeadLetter, choice: str | None = None) -> None:
+    """Update the destination and origin of a letter that can be routed, in memory. A `choice` of "" removes one."""
+    if letter.origin is None or letter.recovery_status in _SENT_STATUSES or not letter.is_routable:
+        return
+    origin, connector = dict(letter.origin), get_connectors().get(letter.source_table)
+    route = Route.load(origin.get("route"), letter.destination)
+    if isinstance(connector, BrokerConnector) and route.rules_digest != connector.rules_digest:
+        metadata, queue = json.loads(letter.metadata), origin.get("imported_from", "")
+        headers, properties = (typed_json.decode(metadata.get(name, {})) for name in ("headers", "properties"))
+        if "route" not in origin and queue in connector.queues:
+            route = connector.rebuild_route(route.imported, origin, headers, properties)
+            route = route._replace(imported=letter.destination or "")
+        route = connector.apply_rules(route, queue, headers)
+    elif choice is None:
+        return
+    if choice is not None:
+        route = route._replace(chosen=choice)
+
+    stored = origin.pop("warnings", [])
+    others = [text for text in stored if text != route.doubt and not _OBSOLETE_WARNING.search(text)]
+    if warnings := [*route.warnings, *others]:
+        origin["warnings"] = warnings
+    letter.origin = origin | {"route": route.as_json()}
+    letter.destination = Route(**letter.origin["route"]).destination
+
+
+def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
+    """Save the decision for the letters that `destinations` may have changed, and return their number.
+
+    A letter with a new destination or warning gets a new version, so a run that showed the old one skips it. Locks
+    those letters, and leaves out any that another transaction has locked.
+    """
+    is_outdated = Q(pk__in=[])
+    for name, connector in get_connectors().items():
+        if isinstance(connector, BrokerConnector):
+            is_current = Q(origin__contains={"route": {"rules_digest": connector.rules_digest}})
+            is_outdated |= Q(source_table=name) & ~is_current
+    is_uncertain = (
+        ~Q(origin__route__has_key="failed_in") | Q(origin__route__has_key="doubt") | ~Q(origin__has_key="route")
+    )
+    outdated = letters.filter(is_outdated, is_uncertain, IS_ROUTABLE).exclude(recovery_status__in=_SENT_STATUSES)
+    letter_ids = list(outdated.order_by().values_list("pk", flat=True)[:limit])
+    for start in range(0, len(letter_ids), BATCH_SIZE):
+        _refresh_batch(letter_ids[start : start + BATCH_SIZE])
+    return len(letter_ids)
+
+
+@transaction.atomic
+def _refresh_batch(letter_ids: list[UUID]) -> None:
+    batch = DeadLetter.objects.filter(pk__in=letter_ids).only(*COLUMNS, "source_table", "recovery_status", "metadata")
+    letters, changed_ids = list(batch.select_for_update(skip_locked=True)), []
+    for letter in letters:
+        shown = letter.destination, (letter.origin or {}).get("warnings")
+        decide(letter)
+        if shown != (letter.destination, (letter.origin or {}).get("warnings")):
+            letter.row_version += 1
+            changed_ids.append(letter.pk)
+    DeadLetter.objects.bulk_update(letters, COLUMNS)
+    apply_policies(changed_ids)
+
+
+def refresh_source(connector: Connector) -> None:
+    """Apply changed `destinations` to some more of a connector's letters, until none is left."""
+    if isinstance(connector, BrokerConnector):
+        state = ConnectorState.objects.filter(name=connector.name).exclude(rules_digest=connector.rules_digest)
+        letters = DeadLetter.objects.filter(source_table=connector.name)
+        if state.exists() and not refresh(letters, MAX_REFRESHED_PER_IMPORT):
+            state.update(rules_digest=connector.rules_digest)
+
+
+def list_known_queues(source: str) -> list[str]:
+    """Return the queues that a source's connector lists, and those where its recent letters failed."""
+    connector = load_all_connectors().get(source)
+    if connector is None or not connector.supports_edits:
+        return []
+    letters = DeadLetter.objects.filter(source_table=source).newest_first()[:RECENT_LETTERS]
+    routes = (Route.load(*row) for row in letters.values_list("origin__route", "destination"))
+    return sorted({*connector.list_queues(), *(route.failed_in or route.guess for route in routes)} - {""})
+
+
+def check_choice(sources: Collection[str] | None, destination: str) -> None:
+    """Raise `ValidationError` unless there is one source, and the destination is among its known queues."""
+    if not sources or len(sources) > 1:
+        raise field_error("destination", _("can be chosen only for letters of one source"))
+    if destination not in (known := list_known_queues(*sources)):
+        names = ", ".join(map(mask_text, known[:MAX_NAMED_QUEUES])) or _("none")
+        raise field_error("destination", _("must be a known queue of the source (%(names)s)") % {"names": names})
+
+
+def get_notices(letter: DeadLetter) -> list[str]:
+    """Return masked sentences about sending a letter now. Unlike warnings, they do not stop automatic recovery."""
+    if not (letter.origin and letter.destination and (connector := load_all_connectors().get(letter.source_table))):
+        return []
+    notices = []
+    try:
+        if connector.find_unconsumed([letter.destination]):
+            notices.append(_("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination."))
+    except ConnectorError:
+        notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
+    sql = """
+        SELECT deadletters_keeps_routing_key(metadata, origin, destination) FROM wh_dead_letters
+         WHERE dead_letter_id = %s
+    """
+    if connector.uses_default_exchange and fetch_value(sql, [letter.pk]):
+        notices.append(_(DEFAULT_EXCHANGE_NOTICE))
+    return [notice % {"queue": mask_text(letter.destination)} for notice in notices]

@@ -1,0 +1,80 @@
+"""Choose where a letter, or each letter of a run, is sent."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+from uuid import UUID
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.utils.translation import gettext_lazy as _
+from django.views.decorators.http import require_http_methods
+
+from deadletters.audit.log import authorize
+from deadletters.connectors.brokers import BrokerConnector
+from deadletters.connectors.destinations import list_known_queues
+from deadletters.connectors.registry import get_connectors
+from deadletters.core import permissions
+from deadletters.core.exceptions import StaleChange
+from deadletters.core.fields import ReasonField
+from deadletters.letters.actions import ACTIONS
+from deadletters.letters.services import choose_destination
+from deadletters.models import DeadLetter, RecoveryRun
+from deadletters.recovery.services import set_destination
+from deadletters.web.common.decorators import require_permission
+from deadletters.web.common.forms import VersionedActionForm
+from deadletters.web.common.params import allow_params
+from deadletters.web.letters.detail import get_permitted_letter
+from queues.masking.text import mask_text
+
+
+class DestinationForm(VersionedActionForm):
+    """The service checks `destination`, so the choices only fill the menu."""
+
+    destination = forms.CharField(label=_("Destination"), required=False, strip=False, widget=forms.Select)
+    reason = ReasonField()
+
+    def __init__(self, *args: Any, queues: Sequence[str], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        choices = [(name, name) for name in queues if name == mask_text(name)]
+        self.fields["destination"].widget.choices = [("", _("Default")), *choices]
+
+
+@require_permission(permissions.EDIT_PAYLOAD)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params("destination")
+def choose_for_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"])
+    chosen = (letter.origin or {}).get("route", {}).get("chosen", "")
+    return _choose(request, letter, letter.source_table, chosen, partial(choose_destination, dead_letter_id=letter.pk))
+
+
+@require_permission(permissions.EDIT_PAYLOAD)
+@require_http_methods(["GET", "HEAD", "POST"])
+@allow_params("destination")
+def choose_for_run(request: HttpRequest, run_id: UUID) -> HttpResponse:
+    run = get_object_or_404(RecoveryRun, pk=run_id)
+    authorize(request.user, permissions.EDIT_PAYLOAD, sources=run.sources)
+    return _choose(request, run, run.only_source, run.destination, partial(set_destination, run_id=run_id))
+
+
+def _choose(
+    request: HttpRequest, target: DeadLetter | RecoveryRun, source: str, chosen: str, save: Callable[..., None]
+) -> HttpResponse:
+    queues = list_known_queues(source)
+    initial = {"row_version": target.row_version, "destination": request.GET.get("destination", chosen)}
+    form = DestinationForm(request.POST if request.method == "POST" else None, initial=initial, queues=queues)
+    if form.is_valid():
+        try:
+            save(user=request.user, **form.cleaned_data)
+        except StaleChange:
+            form.add_conflict(row_version=target.row_version)
+        except ValidationError as error:
+            form.add_service_error(error)
+        else:
+            return redirect(target)
+    is_broker = isinstance(get_connectors().get(source), BrokerConnector)
+    context = {"target": target, "form": form, "queues": queues, "is_broker": is_broker}
+    return render(request, "deadletters/recovery/destination.html", context, status=form.status_code)

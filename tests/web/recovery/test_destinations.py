@@ -1,0 +1,191 @@
+"""Deciding and choosing a destination. `tests/system/connectors/` covers what the brokers then receive."""
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured, PermissionDenied, ValidationError
+from django.core.management import CommandError, call_command
+from django.db.models.fields.json import KT
+
+from deadletters.connectors.importing.storage import store_messages
+from deadletters.connectors.registry import get_connector
+from deadletters.filters.selection import Letters
+from deadletters.letters import services
+from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
+from deadletters.recovery import services as runs
+from deadletters.recovery.dispatcher import dispatch_runs
+from queues.models import OutboxMessage
+from tests.support.api import APIClient, get_invalid_fields
+from tests.support.connectors import build_message, configure_memory_connector
+from tests.support.factories import create_letter, create_user
+from tests.support.html import get_form_data, get_text
+from tests.support.runs import SINGLE_BATCH, reason_counts, start_run
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+BROKERS = {
+    "rabbitmq": ("deadletters.connectors.rabbitmq.RabbitMQConnector", {"url": "amqp://127.0.0.1:1//"}),
+    "sqs": ("deadletters.connectors.sqs.SQSConnector", {}),
+}
+OLD_REASON = "Its headers do not name the queue where it failed, and no destination is configured for its queue."
+OLD_SQS_REASON = "SQS did not report its source queue, and no destination is configured for its dead-letter queue."
+OLD_WARNING = 'It failed in "shipping", but the configured destination is "old".'
+OLD_SQS_WARNING = 'Recovery sends this message to "old", but it may have failed elsewhere.'
+REJECTED = {"x-death": [{"queue": "shipping", "reason": "rejected"}]}
+SPRING = {"x-exception-message": "No", "x-original-exchange": "", "x-original-routingKey": "shipping"}
+
+
+@pytest.fixture
+def lea():
+    return create_user("lea", "Leads")
+
+
+@pytest.fixture
+def configure(settings):
+    def configure(rules=None, broker="rabbitmq"):
+        backend, options = BROKERS[broker]
+        options = {
+            **options,
+            "queues": ["errors"],
+            "known_queues": ["big"],
+            "destinations": rules and {"errors": rules},
+        }
+        settings.DEADLETTERS = {"CONNECTORS": {"source": {"BACKEND": backend, "OPTIONS": options}}}
+        get_connector("source")
+
+    configure()
+    return configure
+
+
+def add_letter(destination=None, **fields):
+    """Store a letter without a route, as version 0.1.0 did."""
+    message = build_message(destination=destination, imported_from="errors", **fields)
+    return DeadLetter.objects.get(pk=store_messages(get_connector("source"), [message])[0].dead_letter_id)
+
+
+def get_sent():
+    return [row for (row,) in OutboxMessage.objects.order_by("position").values_list(KT("event_data__destination"))]
+
+
+@pytest.mark.parametrize(
+    ("broker", "fields", "expected"),
+    [
+        ("rabbitmq", {"unrecoverable_reason": OLD_REASON}, ["new"]),
+        ("rabbitmq", {"unrecoverable_reason": "Its AMQP properties could not be decoded."}, []),
+        ("rabbitmq", {"destination": "old"}, ["new"]),
+        ("rabbitmq", {"destination": "shipping", "headers": REJECTED}, ["shipping"]),
+        ("rabbitmq", {"destination": "old", "headers": REJECTED, "warnings": [OLD_WARNING]}, ["shipping"]),
+        ("rabbitmq", {"destination": "old", "headers": SPRING, "warnings": [OLD_WARNING]}, ["shipping"]),
+        ("rabbitmq", {"headers": {"type": "ship.Pack"}}, ["by-type"]),
+        ("rabbitmq", {"headers": {"team": b"7"}}, ["by-header"]),
+        ("sqs", {"unrecoverable_reason": OLD_SQS_REASON}, ["new"]),
+        ("sqs", {"destination": "old", "headers": {"type": "ship.Pack"}}, ["by-type"]),
+        (
+            "sqs",
+            {"destination": "old", "properties": {"DeadLetterQueueSourceArn": "a:b"}, "warnings": [OLD_SQS_WARNING]},
+            ["b"],
+        ),
+    ],
+)
+def test_old_letter_goes_where_it_failed_or_else_by_the_current_rules(configure, operator, broker, fields, expected):
+    letter = add_letter(**fields)
+    rules = [{"type": "ship.*", "queue": "by-type"}, {"headers": {"team": "7"}, "queue": "by-header"}, {"queue": "new"}]
+    configure(rules, broker)
+
+    services.recover(dead_letter_id=letter.pk, user=operator)
+
+    assert get_sent() == expected
+
+
+@pytest.mark.parametrize("rules", [5, {"a": "b"}, [{"type": "a"}], [{"queue": "a", "key": "b"}], ["a"]])
+def test_invalid_rules_are_refused(configure, rules):
+    with pytest.raises(ImproperlyConfigured, match="destinations"):
+        configure(rules)
+
+
+def test_nothing_goes_to_another_queue_than_was_shown(configure, page, operator):
+    single, in_run = add_letter(), add_letter()
+    configure("shown")
+    response = page.get(single.get_absolute_url())
+    assert "shown" in get_text(response, "[data-destination]")
+    run_id = start_run(operator, Letters(ids=[in_run.pk]), SINGLE_BATCH)
+    configure("other")
+
+    url = get_url("letter_recover", single)
+    assert page.post(url, get_form_data(response, f"form[action='{url}']")).status_code == 409
+    dispatch_runs(10)
+
+    assert (get_sent(), reason_counts(run_id)) == ([], {"changed": 1})
+
+
+def test_choice_for_a_letter_is_checked_audited_and_removable(configure, client, lea):
+    letter = add_letter("shipping", headers=REJECTED)
+    client.force_login(lea)
+    url = get_url("letter_destination", letter)
+
+    def choose(queue):
+        response = client.post(url, get_form_data(client.get(url)) | {"destination": queue})
+        return response.status_code, DeadLetter.objects.get().destination
+
+    assert [choose("errors"), choose("big"), choose("")] == [(422, "shipping"), (302, "big"), (302, "shipping")]
+    entry = OperatorAction.objects.get(action="choose_destination")
+    assert (entry.before, entry.after) == ({"destination": "shipping"}, {"destination": "big"})
+
+
+def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, client, lea, operator):
+    letters = [add_letter(), add_letter("shipping", headers=REJECTED), add_letter(unrecoverable_reason="A part.")]
+    held = add_letter("shipping", headers=REJECTED)
+    services.change_letter(dead_letter_id=held.pk, user=lea, action="hold")
+    run = RecoveryRun.objects.get(pk=runs.prepare(user=lea, scope=Letters(ids=[each.pk for each in [*letters, held]])))
+    client.force_login(lea)
+
+    data = {"destination": "big", "row_version": run.row_version}
+    assert "big" in get_text(client.post(get_url("run_destination", run), data, follow=True), ".run-facts")
+    with pytest.raises(PermissionDenied):
+        runs.start(user=operator, run_id=run.pk, plan=SINGLE_BATCH)
+    runs.start(user=lea, run_id=run.pk, plan=SINGLE_BATCH)
+    dispatch_runs(10)
+
+    assert (get_sent(), reason_counts(run.pk)) == (["big", "big"], {"no_destination": 1, "held": 1})
+    assert DeadLetter.objects.get(recovery_status=RecoveryStatus.HELD).destination == "shipping"
+
+
+def test_choice_needs_one_source_that_has_queues(configure, lea):
+    own = create_letter()
+    for ids in ([own.pk], [own.pk, add_letter().pk]):
+        with pytest.raises(ValidationError):
+            runs.prepare(user=lea, scope=Letters(ids=ids), destination="big")
+
+
+def test_choice_survives_another_failure_of_the_original(settings, lea):
+    memory = configure_memory_connector(settings)
+    memory.add(destination="big")
+    services.choose_destination(dead_letter_id=memory.add(identity="a").pk, user=lea, destination="big")
+
+    letter = memory.add(identity="a", failure_id="second")
+
+    assert (letter.occurrence_count, letter.destination) == (2, "big")
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_command_refuses_an_unknown_queue_and_a_user_who_may_not_edit(configure, lea, operator, count):
+    arguments = ["dead_letters", "recover", *(str(add_letter().pk) for _ in range(count)), "--yes"]
+    for user, queue in ((lea, "typo"), (operator, "big")):
+        with pytest.raises(CommandError):
+            call_command(*arguments, "--to", queue, "--as", user.username)
+    assert (get_sent(), RecoveryRun.objects.count()) == ([], 0)
+
+    call_command(*arguments, "--to", "big", "--as", "lea")
+    dispatch_runs(10)
+
+    assert get_sent() == ["big"] * count
+
+
+def test_api_chooses_a_destination(configure):
+    api, letter = APIClient("Leads"), add_letter()
+    path = f"letters/{letter.pk}/recover/"
+
+    assert api.post("runs/", {"letters": [str(letter.pk)], "destination": "big"}).json()["destination"] == "big"
+    assert get_invalid_fields(api.post(path, {"destination": "typo"})) == ["destination"]
+    assert APIClient("Operators").post(path, {"destination": "big"}).status_code == 403
+    assert api.post(path, {"destination": "big"}).status_code == 202
+    assert get_sent() == ["big"]
