@@ -2,13 +2,13 @@
 
 import json
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
 from uuid_utils.compat import uuid7
 
+from deadletters.client.replay.exports import read_export
 from deadletters.common.failures.failure import Failure
 from queues.conf import conf, get_json_encoder
 from queues.core.calling import call
@@ -21,7 +21,7 @@ from queues.core.payloads import decode_payload, encode_payload
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.drainer import DrainReport, drain_inline
-from queues.replay import load_replay
+from queues.replay import prepare_replay
 
 
 def drain(source: str = INBOX) -> DrainReport:
@@ -129,31 +129,23 @@ def run_hook(
 
 
 def replay(
-    path: str | Path, *, letter: str | UUID | None = None, payload: str | Path | None = None, allow_pickle: bool = False
+    path: str | Path,
+    *,
+    letter: str | UUID | None = None,
+    payload: str | Path | None = None,
+    allow_pickle: bool = False,
+    by_position: bool = False,
+    accept_logged_errors: bool = False,
 ) -> object:
     """Call the handler, projection or Celery task of an exported dead letter, and return its result.
 
-    Its exceptions propagate, with a note that lists the masked values. Unlike `dead_letters replay`, this leaves
+    The arguments and errors are those of `deadletters.client.testing.replay`. Unlike `dead_letters replay`, this leaves
     database writes in place, for the test to check.
-
-    Args:
-        path: A JSON or JSON Lines export.
-        letter: The ID of the letter, if the file has several.
-        payload: A download of the unmasked payload, to use instead of the masked one.
-        allow_pickle: Unpickle that download, which can run any code.
-
-    Raises:
-        CannotReplay: A file is invalid, or the payload needs `allow_pickle`.
-        NoHandler: The project does not have the handler, projection or task.
     """
-    loaded = load_replay(path, dead_letter_id=letter, payload_path=payload, allow_pickle=allow_pickle)
-    try:
-        return loaded.run()
-    except Exception as error:
-        with suppress(AttributeError):  # The exception may be frozen.
-            for sentence in loaded.describe_differences():
-                error.add_note(sentence)
-        raise
+    export = read_export(path, letter, payload)
+    return prepare_replay(
+        export, allow_pickle=allow_pickle, by_position=by_position, accept_logged_errors=accept_logged_errors
+    ).run_in_test()
 
 
 def _build_message(

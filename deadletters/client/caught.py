@@ -57,6 +57,17 @@ class CaughtError:
         except Exception as error:
             return f"{safe_str(self.record.msg)} {unprintable(self.record.args, error)}"
 
+    def get_exception(self) -> BaseException:
+        if self.error is not None:
+            return self.error
+        return (LoggedError if self.record else ReportedFailure)(self.format_message())
+
+    def get_callers(self) -> Stack:
+        """Return the frames that the exception's traceback lacks, because a traceback begins at the handler."""
+        trace = None if self.error is None else self.error.__traceback__
+        stack = list(dropwhile(lambda entry: entry[0].f_code.co_name != "trace_task", self.stack)) or self.stack
+        return list(takewhile(lambda entry: trace is None or entry[0] is not trace.tb_frame, stack))
+
 
 @dataclass
 class CaughtErrors:
@@ -105,20 +116,13 @@ class CaughtErrors:
 
     def describe(self, caught: CaughtError) -> Failure:
         """Return the failure that the task would have had if it had raised the error."""
-        error, message = caught.error, caught.format_message()
         detail = {"logger": safe_str(caught.record.name)} if caught.record else {}
-        if error is None:
-            error = LoggedError(message) if caught.record else ReportedFailure(message)
-        else:
-            detail["message"] = message
+        if caught.error is not None:
+            detail["message"] = caught.format_message()
         if self.first and self.first is not caught:
             detail["first error"] = self.first.format_message()
         detail = {name: excerpt(text, _MAX_MESSAGE_LENGTH) for name, text in detail.items() if text}
-
-        handler = error.__traceback__ and error.__traceback__.tb_frame  # A traceback begins at the handler.
-        stack = list(dropwhile(lambda entry: entry[0].f_code.co_name != "trace_task", caught.stack)) or caught.stack
-        callers = list(takewhile(lambda entry: entry[0] is not handler, stack))
-        failure = attribution(error, callers=callers, outer_contexts=caught.contexts)
+        failure = attribution(caught.get_exception(), callers=caught.get_callers(), outer_contexts=caught.contexts)
         return replace(failure, detail={**detail, **failure.detail})
 
 

@@ -1,4 +1,4 @@
-"""The exceptions of publishing to a broker, and their base class."""
+"""The exceptions that the client shares with the queues, and their base class."""
 
 from datetime import timedelta
 
@@ -40,9 +40,17 @@ class PublishUnconfirmed(QueuesError):
     """The message was sent but not confirmed. The destination may have it, so the attempt is counted."""
 
 
+class NoHandler(QueuesError):
+    """No handler is registered for the type."""
+
+
+class CannotReplay(QueuesError):
+    """An exported dead letter is invalid, or cannot be run."""
+
+
 class LoggedError(Exception):
-    """Stands for an error that a task logged without an exception. It is never raised."""
+    """Stands for an error that a task logged without an exception. Only a replay raises it."""
 
 
 class ReportedFailure(Exception):
-    """Stands for a call to `report_failure()` without an exception. It is never raised."""
+    """Stands for a call to `report_failure()` without an exception. Only a replay raises it."""

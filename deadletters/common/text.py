@@ -5,6 +5,8 @@ from typing import TypeGuard
 
 from deadletters.common.introspect import class_name
 
+MASK = "••••••"
+
 # Includes the bidirectional overrides, which can make one name look like another.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
 
@@ -66,6 +68,11 @@ def excerpt_ends(text: str, limit: int) -> str:
     # Drop the partial first line, which could hold a secret without the key that identifies it.
     tail = tail.split("\n", 1)[-1]
     return f"{head}\n{truncation_marker(len(text))} …\n{tail}"
+
+
+def join_pointer(pointer: str, key: str) -> str:
+    """Return the JSON Pointer (RFC 6901) to member `key` of the value at `pointer`."""
+    return f"{pointer}/{key.replace('~', '~0').replace('/', '~1')}"
 
 
 def safe_str(value: object) -> str:

@@ -6,8 +6,8 @@ A rule must not match the message's data: it needs a label, or a form that only 
 import re
 from collections.abc import Callable
 
+from deadletters.common.stack_traces import ParsedException
 from deadletters.errors.normalize import normalize_message
-from deadletters.errors.stack_traces import ParsedException
 from deadletters.errors.statements import mask_source
 from queues.masking.text import mask_text
 

@@ -1,7 +1,7 @@
 """The line that stands for an error in lists, headings and the search index."""
 
 from deadletters.common.failures.chain import RETRY_WRAPPER
-from deadletters.errors.stack_traces import (
+from deadletters.common.stack_traces import (
     ParsedException,
     clean_error_text,
     find_headline,

@@ -18,10 +18,10 @@ from hashlib import sha256
 
 from django.utils.text import capfirst
 
+from deadletters.common.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from deadletters.common.text import escape_controls
 from deadletters.errors.codes import find_codes, find_phrase
 from deadletters.errors.normalize import normalize_message
-from deadletters.errors.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from deadletters.errors.statements import mask_source, normalize_statement
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_text

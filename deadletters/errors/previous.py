@@ -3,9 +3,9 @@
 from hashlib import sha256
 from itertools import product
 
+from deadletters.common.stack_traces import clean_error_text, parse_error_text
 from deadletters.errors.fingerprints import cause_fingerprint
 from deadletters.errors.normalize import normalize_message
-from deadletters.errors.stack_traces import clean_error_text, parse_error_text
 from queues.masking.text import mask_text
 
 

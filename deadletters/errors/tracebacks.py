@@ -1,7 +1,7 @@
 """Split an error text for display: outermost exception first, with library frames marked for collapsing.
 
 Python prints the outermost exception last and the drainer stores it first; both orders are understood. Any other
-text is returned unchanged. Fingerprints use the separate parsers in `stack_traces`.
+text is returned unchanged. Fingerprints use the separate parsers in `common.stack_traces`.
 """
 
 import re

@@ -13,9 +13,9 @@ from django.db.models.functions import Greatest, Left
 from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import describe
+from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.core.labels import source_label
 from deadletters.errors.error_lines import mask_error_line
-from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.filters import Cursor, CursorPage
 from deadletters.letters.queries.detail import get_stream_name
 from deadletters.letters.queries.listing import get_cursor

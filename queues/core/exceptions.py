@@ -1,6 +1,8 @@
 """Exceptions raised by the queues."""
 
+from deadletters.common.exceptions import CannotReplay as CannotReplay
 from deadletters.common.exceptions import DestinationMissing as DestinationMissing
+from deadletters.common.exceptions import NoHandler as NoHandler
 from deadletters.common.exceptions import NotReady as NotReady
 from deadletters.common.exceptions import PublishUnconfirmed as PublishUnconfirmed
 from deadletters.common.exceptions import QueuesError as QueuesError
@@ -21,14 +23,6 @@ class PayloadUnreadable(QueuesError):
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
         self.reason = reason
-
-
-class NoHandler(QueuesError):
-    """No handler is registered for the type."""
-
-
-class CannotReplay(QueuesError):
-    """An exported dead letter is invalid, or cannot be run."""
 
 
 class HandlerConflict(QueuesError):

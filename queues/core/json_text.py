@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
+from deadletters.common.text import join_pointer as join_pointer
+
 MAX_DEPTH = 150
 """The deepest nesting that is read. This exceeds the default limit for payloads."""
 
@@ -171,8 +173,3 @@ def dump_json(value: Any, newline: str = "") -> str:
         opening, closing = "[", "]"
         members = [child_newline + dump_json(child, child_newline) for child in value]
     return opening + ",".join(members) + (newline if members else "") + closing
-
-
-def join_pointer(pointer: str, key: str) -> str:
-    """Return the JSON Pointer (RFC 6901) to member `key` of the value at `pointer`."""
-    return f"{pointer}/{key.replace('~', '~0').replace('/', '~1')}"

@@ -15,6 +15,7 @@ from typing import Any
 
 from django.conf import settings
 
+from deadletters.common.text import MASK as MASK
 from deadletters.common.text import truncation_marker
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN, TOKEN_PATTERN
 from queues.masking import secrets
@@ -22,8 +23,6 @@ from queues.masking.secrets.formats import Span, count_triggers, find_at_cuts, f
 from queues.masking.secrets.names import Names, fold_case
 from queues.masking.secrets.text import COMMON_FIELDS, NAME_FIELDS, VALUE_FIELDS, find_by_name
 from queues.masking.secrets.values import is_secret_value
-
-MASK = "••••••"
 
 MAX_TEXT_LENGTH = 1_000_000
 """The part of a text beyond this number of characters is hidden."""

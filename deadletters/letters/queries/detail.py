@@ -14,8 +14,8 @@ from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
 from deadletters.client.messages import EXPECTED_KEY
+from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.errors.error_lines import mask_error_line
-from deadletters.errors.stack_traces import MAX_TEXT_LENGTH
 from deadletters.letters.queries.versions import get_versions
 from deadletters.models import (
     DeadLetter,

@@ -2,9 +2,15 @@
 
 import shlex
 from collections.abc import Sequence
+from typing import NamedTuple
 
+from celery import current_app
 from django.http import HttpRequest
 
+from deadletters.client.replay.exports import is_task, may_be_pickle
+from deadletters.common.calls import read_arguments
+from deadletters.connectors.base import SourceKind
+from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions
 from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import LetterFilter
@@ -16,12 +22,12 @@ from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.payloads.letters import MaskedLetter
 from deadletters.recovery.queries import runs
 from queues.core.sources import INBOX, PERSPECTIVES
-from queues.replay import PICKLE, is_task
 
 PLACEHOLDER = "…"
 """Marks a value that the user has to replace."""
 
 PROGRAM = ("python", "manage.py", "dead_letters")
+CLIENT_PROGRAM = ("python", "-m", "deadletters.client")
 
 
 def build_command(subcommand: str, *args: object, filters: ListFilter | None = None, **options: object) -> str:
@@ -72,16 +78,41 @@ def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
     return commands
 
 
-def for_replay(letter: DeadLetter, contents: MaskedLetter) -> str | None:
-    """Return the command that replays a letter's downloads, or None if it has no handler, projection or task."""
-    has_task = letter.origin is not None and is_task(contents.headers, contents.payload.value)
-    if letter.source_table not in (INBOX, PERSPECTIVES) and not has_task:
-        return None
-    properties = contents.metadata.get("properties")
-    content_type = properties and properties.get("content_type")
-    is_pickle = has_task and content_type is not None and content_type.value == PICKLE
-    payload = f"payload-{letter.pk}.bin" if is_pickle or contents.payload.is_hidden else None
-    return build_command("replay", f"dead-letter-{letter.pk}.json", payload=payload, allow_pickle=is_pickle, pdb=True)
+class ReplayHint(NamedTuple):
+    command: str
+    has_rollback: bool
+    needs_payload: bool
+
+
+def for_replay(letter: DeadLetter, contents: MaskedLetter) -> ReplayHint | None:
+    """Return the command that replays a letter's downloads, or None if there is no call that is safe to suggest."""
+    is_own, is_pickle, needs_payload = True, False, contents.payload.is_hidden
+    if letter.source_table not in (INBOX, PERSPECTIVES):
+        if letter.origin is None or not is_task(contents.headers, contents.payload.value):
+            return None
+        is_own = _is_own_task(letter)
+        properties = contents.metadata.get("properties")
+        content_type = properties and properties.get("content_type")
+        if is_pickle := may_be_pickle(content_type and content_type.value):
+            # A reported pickle could hide any code, so its decoded view is replayed. Its source may have been remote.
+            is_reported = letter.origin.get("side") == "worker" and letter.origin.get("is_unchecked")
+            needs_payload = is_own and not is_reported
+        if not needs_payload and read_arguments(contents.payload.value, "") is None:
+            return None
+
+    arguments = ["replay", f"dead-letter-{letter.pk}.json"]
+    if needs_payload:
+        arguments += [f"--payload=payload-{letter.pk}.bin", *(["--allow-pickle"] if is_pickle else [])]
+    parts = [*PROGRAM, *arguments, "--pdb"] if is_own else [*CLIENT_PROGRAM, *arguments, "--app=YOUR_APP", "--pdb"]
+    return ReplayHint(shlex.join(parts), has_rollback=is_own, needs_payload=needs_payload)
+
+
+def _is_own_task(letter: DeadLetter) -> bool:
+    """Return True for a task of this Django project. A broker's queue can also hold those of other services."""
+    connector = get_connectors().get(letter.source_table)
+    if connector is None or not connector.kind.is_trusted or letter.has_remote_source():
+        return False
+    return connector.kind is SourceKind.WORKER or letter.message_type in current_app.tasks
 
 
 def for_list(request: HttpRequest, filters: LetterFilter) -> Sequence[str]:

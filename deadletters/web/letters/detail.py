@@ -192,7 +192,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "poll_token": _get_poll_token(letter, history),
         "list_query": get_list_query(request),
         "commands": cli_hints.for_letter(request, letter),
-        "replay_command": cli_hints.for_replay(letter, contents),
+        "replay": cli_hints.for_replay(letter, contents),
         "actions": ACTIONS,
         "is_recoverable": ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason,
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,

@@ -8,9 +8,9 @@ from celery import Celery, Task
 from celery.exceptions import ChordError
 
 from deadletters.client.capture import _describe_parameters
+from deadletters.client.replay.command import is_same_failure
 from deadletters.client.worker import _describe_error
 from deadletters.common.calls import get_parameters, name_arguments
-from deadletters.management.subcommands.replay import is_same_failure
 from queues.masking.documents import mask, mask_json
 
 SECRET = "hunter" + "2"

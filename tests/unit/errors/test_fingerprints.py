@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deadletters.common.stack_traces.python import MAX_FRAMES
 from deadletters.errors.fingerprints import (
     MAX_TITLE_LENGTH,
     VERSION,
@@ -11,7 +12,6 @@ from deadletters.errors.fingerprints import (
     cause_fingerprint,
     compute_fingerprint,
 )
-from deadletters.errors.stack_traces.python import MAX_FRAMES
 from queues.core.outcomes import Terminal
 from tests.support.error_texts import (
     BASE,

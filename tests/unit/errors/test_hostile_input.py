@@ -2,7 +2,7 @@
 
 import pytest
 
-from deadletters.errors.stack_traces import parse_error_text
+from deadletters.common.stack_traces import parse_error_text
 from deadletters.errors.tracebacks import split_traceback
 from deadletters.payloads.editable_json import MAX_DIFF_LINES, diff_lines
 from tests.support.error_texts import HEADER

@@ -1,7 +1,8 @@
-"""`dead_letters replay` and `queues.testing.replay` run the exports of real letters."""
+"""The replay commands and test functions of the dashboard and of the client run the exports of real letters."""
 
 import io
 import json
+import logging
 import os
 import shlex
 import threading
@@ -13,16 +14,22 @@ from uuid import uuid4
 
 import pytest
 from asgiref.sync import sync_to_async
-from celery import current_app
+from celery import current_app, signals
 from celery.exceptions import Reject, SoftTimeLimitExceeded
 from django.contrib.auth.models import Group, User
 from django.db import IntegrityError, close_old_connections, connection, connections, transaction
+from django.test import Client
 from django.urls import reverse
 from kombu import compression, serialization
 
+from deadletters.client import report_failure
+from deadletters.client.__main__ import main
+from deadletters.client.replay.command import is_same_failure
 from deadletters.common.failures.failure import attribution
-from deadletters.management.subcommands.replay import is_same_failure
-from deadletters.models import DeadLetter
+from deadletters.connectors import SourceKind
+from deadletters.connectors.registry import get_connector
+from deadletters.connectors.remote.tokens import issue_token
+from deadletters.models import DeadLetter, RemoteSource
 from queues import Terminal, append_event, handles, projects, send, testing
 from queues.masking.text import MASK
 from queues.perspectives import subscribe
@@ -338,10 +345,96 @@ def test_task_that_exceeds_its_time_limit_again_fails_in_the_same_way(task_lette
 
 
 def test_masked_positional_argument_is_named(task_letter, export):
-    letter = task_letter(plain_task, ("ann", SECRET))
+    def log_in(self, user, password, currency):
+        pass
+
+    letter = task_letter(log_in, ("ann", SECRET))
     DeadLetter.objects.update(metadata=json.loads(letter.metadata) | {"parameters": "user, password"})
 
     assert "/payload/0/1 (password)" in run("replay", export(letter)).err
+
+
+@pytest.fixture(params=["manage.py", "client"])
+def command(request, capsys, monkeypatch):
+    """Return a function that runs either command, and returns its exit status and output."""
+    monkeypatch.setenv("CELERY_APP", "celery:current_app")
+
+    def replay(*args):
+        if request.param == "manage.py":
+            result = run("replay", *args)
+            return result.code, result.out + result.err + capsys.readouterr().out
+        with pytest.raises(SystemExit) as raised, transaction.atomic():
+            raise SystemExit(main(["replay", *map(str, args)]))
+        return raised.value.code, "".join(capsys.readouterr())
+
+    return replay
+
+
+def catching_task(self, how, currency):
+    log = logging.getLogger("shop")
+    try:
+        charge(currency)
+    except KeyError:
+        {"log": log.exception, "report": report_failure}.get(how, log.warning)("No rate")
+    if how == "log later":
+        log.error("No rate for %s", currency)
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize(("how", "code", "accepted_code"), [("log", 1, 0), ("log later", 3, 0), ("report", 1, 1)])
+def test_caught_error_is_a_failure_that_can_be_debugged(
+    task_letter, export, command, monkeypatch, how, code, accepted_code
+):
+    path = export(task_letter(catching_task, (how,)))
+    monkeypatch.setattr("sys.stdin", io.StringIO("p currency.lower()\nq\n"))
+
+    status, output = command(path, "--pdb")
+
+    assert (status, "'chf'" in output) == (code, True)
+    assert command(path, "--accept-logged-errors")[0] == accepted_code
+    with pytest.raises(Exception, match="CHF"):
+        testing.replay(path)
+
+
+def test_arguments_follow_their_names(task_letter, export, command):
+    def subscribe(self, user, site=None, newsletter=False, *, currency):
+        CALLS.append((user, site, newsletter))
+
+    path = export(task_letter(subscribe, (7, True)), metadata={"parameters": "user, newsletter"})
+    assert command(path)[0] == 0
+    path.write_text(path.read_text().replace("newsletter", "renamed"))
+    status, output = command(path)
+
+    assert (status, "renamed" in output) == (2, True)
+    assert command(path, "--by-position")[0] == 0
+    assert CALLS == [(7, None, True), (7, True, False)]
+
+
+def test_later_steps_are_neither_sent_nor_run(task_letter, export, command, request):
+    def record(**message):
+        CALLS.append(message)
+
+    signals.before_task_publish.connect(record)
+    request.addfinalizer(lambda: signals.before_task_publish.disconnect(record))
+    letter = task_letter(plain_task, ())
+    step = current_app.signature(letter.message_type, kwargs={"currency": "CHF"})
+    workflow = {"chain": [step], "callbacks": [step], "errbacks": [step], "chord": step}
+    path = export(letter, payload=[[], {"currency": "CHF"}, workflow])
+
+    assert (command(path)[0], len(CALLS)) == (1, 1)
+    RATES.update(CHF=2, fee=3)
+    assert (command(path)[0], len(CALLS)) == (0, 2)
+
+
+@pytest.mark.parametrize("command", ["client"], indirect=True)
+def test_client_refuses_a_wrong_app_and_a_handler(task_letter, export, command):
+    path = export(task_letter(plain_task, ()))
+
+    for app in ("YOUR_APP", "json", "json:loads", "json:missing", ""):
+        status, output = command(path, f"--app={app}")
+        assert (status, "--app" in output) == (2, True)
+    status, output = command(export(create_letter()))
+    assert (status, "manage.py" in output, CALLS) == (2, True, [])
 
 
 class MakesDirectory:
@@ -442,3 +535,36 @@ def test_page_offers_a_replay_only_for_letters_with_code(page, settings):
     letters = [create_letter(), create_letter(source_table="wh_outbox"), foreign]
 
     assert [len(select(page.get(each.get_absolute_url()), "#replay a[download]")) for each in letters] == [1, 0, 0]
+
+
+def get_command(page, letter):
+    return "".join(each["data-copy"] for each in select(page.get(letter.get_absolute_url()), "#replay [data-copy]"))
+
+
+def test_page_offers_manage_py_only_for_the_projects_own_tasks(task_letter, page, monkeypatch):
+    letter = task_letter(plain_task, ())
+    assert "manage.py" in get_command(page, letter)
+    del current_app.tasks[letter.message_type]
+    assert "deadletters.client" in get_command(page, letter)
+    monkeypatch.setattr(get_connector("memory"), "kind", SourceKind.WORKER)
+    assert "manage.py" in get_command(page, letter)
+    RemoteSource.objects.create(name=letter.source_table)
+    assert "deadletters.client" in get_command(page, letter)
+
+
+def test_remote_pickle_without_a_view_has_no_command(task_letter, page):
+    letter = task_letter(plain_task, (), serializer="pickle")
+    DeadLetter.objects.update(source_table=RemoteSource.objects.create(name="shop").name)
+
+    assert get_command(page, letter) == ""
+    RemoteSource.objects.all().delete()
+    assert get_command(page, letter) == ""
+    DeadLetter.objects.update(source_table=letter.source_table, origin={"side": "worker", "is_unchecked": True})
+    assert get_command(page, letter) == ""
+
+
+def test_source_token_cannot_download_its_letter():
+    token = issue_token(RemoteSource.objects.create(name="shop"))
+    url = reverse("deadletters:letter_export", args=[create_letter(source_table="shop", origin={}).pk])
+
+    assert Client().get(url, headers={"Authorization": f"Bearer {token}"}).status_code == 302

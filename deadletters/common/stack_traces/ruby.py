@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 
-from deadletters.errors.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
+from deadletters.common.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
 
 # /app/billing.rb:42:in `charge': card declined (Billing::Declined)
 #     from /app/job.rb:7:in 'Job#perform'

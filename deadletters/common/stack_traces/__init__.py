@@ -6,9 +6,9 @@ Each language has a module with a `parse` function, which returns an empty list 
 import re
 
 from deadletters.common.failures.chain import RETRY_WRAPPER
+from deadletters.common.stack_traces import dotnet, go, java, node, python, ruby
+from deadletters.common.stack_traces.base import ParsedException
 from deadletters.common.text import escape_controls
-from deadletters.errors.stack_traces import dotnet, go, java, node, python, ruby
-from deadletters.errors.stack_traces.base import ParsedException
 
 __all__ = ["ParsedException", "clean_error_text", "find_headline", "has_stored_error", "parse_error_text"]
 

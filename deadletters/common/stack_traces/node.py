@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import replace
 
-from deadletters.errors.stack_traces.base import (
+from deadletters.common.stack_traces.base import (
     ParsedException,
     find_exception,
     parse_exception_line,

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from deadletters.common.failures.chain import RETRY_WRAPPER
 from deadletters.common.failures.frames import find_application_path, is_application_file
-from deadletters.errors.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
+from deadletters.common.stack_traces.base import ParsedException, parse_exception_line, split_path, with_frames
 
 MAX_FRAMES = 10
 """Application frames used per exception, counted from the innermost."""

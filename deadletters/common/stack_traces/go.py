@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from itertools import pairwise
 
-from deadletters.errors.stack_traces.base import ParsedException, with_frames
+from deadletters.common.stack_traces.base import ParsedException, with_frames
 
 # A frame has two lines: "main.(*Billing).Charge(0xc000010000)" and "\t/src/billing.go:42 +0x1d".
 _FILE_LINE = re.compile(r"\s++(?P<file>.+\.go):\d+(?: |$)")

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 
-from deadletters.errors.stack_traces.base import ParsedException, find_exception, parse_exception_line, with_frames
+from deadletters.common.stack_traces.base import ParsedException, find_exception, parse_exception_line, with_frames
 
 # at java.base/java.util.Objects.requireNonNull(Objects.java:209)
 _FRAME = re.compile(r"\s*at (?P<method>[^\s(]+)\((?:[\w$-]+\.[a-z]+(?::-?\d+)?|Native Method|Unknown Source)\)")

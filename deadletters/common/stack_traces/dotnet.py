@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import takewhile
 
-from deadletters.errors.stack_traces.base import ParsedException, find_exception, with_frames
+from deadletters.common.stack_traces.base import ParsedException, find_exception, with_frames
 
 #    at Shop.Billing.Charge(Order order) in /src/Billing.cs:line 42
 _FRAME = re.compile(r"\s+at (?P<method>[^\s(]+) ?\(")

@@ -1,0 +1,57 @@
+"""The call that a replay makes, whether to a task, a handler or a projection."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from dataclasses import dataclass
+
+from deadletters.client.replay.exports import Export
+
+
+@dataclass(frozen=True, kw_only=True)
+class Replay:
+    """A call that is ready to run.
+
+    Attributes:
+        name: The message type or task name.
+        function: Makes the call. It receives the deadline on the monotonic clock, or None.
+        is_atomic: In production, the call runs in a transaction.
+        time_limit: In seconds. `timeout_error` is the exception for exceeding it.
+    """
+
+    name: str
+    export: Export
+    function: Callable[[float | None], object]
+    is_atomic: bool
+    time_limit: float | None
+    timeout_error: Callable[[float], Exception]
+
+    def run(self, *, has_time_limit: bool = False) -> object:
+        """Make the call once and return its result. Its exceptions propagate. Sync code is never interrupted."""
+        if not (has_time_limit and self.time_limit):
+            return copy_context().run(self.function, None)
+        deadline = time.monotonic() + self.time_limit
+        try:
+            result = copy_context().run(self.function, deadline)
+        except TimeoutError as error:
+            if time.monotonic() >= deadline:
+                raise self.timeout_error(self.time_limit) from error
+            raise
+        if time.monotonic() >= deadline:
+            raise self.timeout_error(self.time_limit)
+        return result
+
+    def run_in_test(self) -> object:
+        """Like `run`, but an exception gets notes about the masked values."""
+        try:
+            return self.run()
+        except Exception as error:
+            add_notes(error, *self.export.describe_differences())
+            raise
+
+
+def add_notes(error: BaseException, *notes: str) -> None:
+    with suppress(AttributeError):  # The exception may be frozen.
+        for note in notes:
+            error.add_note(note)

@@ -1,0 +1,125 @@
+"""The client's `replay` command. `manage.py dead_letters replay` shares its options and verdicts."""
+
+import json
+import pdb
+import re
+import sys
+import traceback
+from argparse import ArgumentParser, Namespace
+from bdb import BdbQuit
+from collections.abc import Callable
+from itertools import zip_longest
+from typing import Any
+from uuid import UUID
+
+from celery import Celery
+
+from deadletters.client.replay.base import Replay
+from deadletters.client.replay.exports import read_export
+from deadletters.client.replay.tasks import prepare_task
+from deadletters.common.calls import remove_quoted_arguments
+from deadletters.common.exceptions import CannotReplay
+from deadletters.common.failures.failure import Failure, attribution
+from deadletters.common.stack_traces import clean_error_text, parse_error_text
+from deadletters.common.stack_traces.python import starts_with_summary
+from deadletters.common.text import MASK, escape_controls
+
+EXIT_CODES = {"succeeded": 0, "failed_same": 1, "failed_differently": 3}
+EXIT_HELP = "exits with 0 if it succeeds, 1 if it fails in the same way and 3 if it fails differently"
+HELP = f"run the Celery task of an exported letter here, without a rollback; {EXIT_HELP}"
+
+_COMPARED_WORDS = 100
+_COMPARED_WORDS_OF_SUMMARY = 20
+"""A list export has only the start of the error's first line."""
+_VARIABLE_TEXT = re.compile(r"^.*[/\\].*|\b(?=[\w-]*\d)[\w-]{10,}|\b(?:0x)?[a-f]*\d[\da-f]*\b|\d+")
+"""Paths, IDs and numbers, which can differ between two runs."""
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="a JSON or JSON Lines export")
+    parser.add_argument("--pdb", action="store_true", help="open the debugger on a failure, and ignore time limits")
+    parser.add_argument("--letter", metavar="ID", type=UUID, help="the letter to replay, if the file has several")
+    parser.add_argument("--payload", metavar="FILE", help="use this download of the unmasked payload")
+    parser.add_argument("--allow-pickle", action="store_true", help="unpickle the payload, which can run any code")
+    parser.add_argument("--by-position", action="store_true", help="ignore the stored names of a task's arguments")
+    parser.add_argument("--accept-logged-errors", action="store_true", help="let a task succeed if it logs an error")
+
+
+def get_task_options(options: Namespace) -> dict[str, bool]:
+    return {name: getattr(options, name) for name in ("allow_pickle", "by_position", "accept_logged_errors")}
+
+
+def handle(app: Celery, options: Namespace) -> int:
+    def write(text: str) -> None:
+        sys.stderr.write(f"{escape_controls(text)}\n")
+
+    replay = prepare_task(app, read_export(options.file, options.letter, options.payload), **get_task_options(options))
+    write(f"Replaying {replay.name}. Nothing is rolled back: database writes, emails and all other effects are real.")
+    data, text = run_replay(replay, write, debug=options.pdb)
+    sys.stdout.write(f"{json.dumps(data) if options.json else escape_controls(text)}\n")
+    return EXIT_CODES[data["verdict"]]
+
+
+def run_replay(
+    replay: Replay, write: Callable[[str], None], *, debug: bool, mask: Callable[[str], str] = str
+) -> tuple[dict[str, Any], str]:
+    """Make the call, `write` its traceback, and return the verdict as data and as text.
+
+    Raises:
+        CannotReplay: The user cancelled, or the call refused to go on.
+    """
+    export, error = replay.export, None
+    for sentence in export.describe_differences():
+        write(sentence)
+    try:
+        replay.run(has_time_limit=not debug)
+    except CannotReplay:
+        raise
+    except BdbQuit as exc:
+        raise CannotReplay("Cancelled.") from exc
+    except BaseException as exc:  # As in a worker, SystemExit is a failure like any other.
+        error = mask(attribution(exc).text)
+        write(mask("".join(traceback.format_exception(exc))))
+        if debug:
+            pdb.post_mortem(exc.__traceback__)
+        if isinstance(exc, KeyboardInterrupt):  # The traceback has shown where the code hangs.
+            raise CannotReplay("Cancelled.") from exc
+
+    summary, original = (text.partition("\n")[0] for text in (error or "", export.error))
+    if error is None:
+        verdict, text = "succeeded", "Succeeded."
+    elif is_same_failure(error, export.error):
+        verdict, text = "failed_same", f"Failed in the same way: {summary}"
+    else:
+        verdict = "failed_differently"
+        text = f"Failed differently: {summary}\nThe letter's error was: {original or '(no error recorded)'}"
+        if summary == original:
+            text += "\nIt was raised in another function."
+    data = {"verdict": verdict, "error": error, "masked": export.find_masked(), "warnings": [*export.find_warnings()]}
+    return data, text
+
+
+def is_same_failure(error: str, original: str) -> bool:
+    """Compare the exception's class, code and message, and the application function that raised it.
+
+    Fingerprints cannot be used. They include directory names and the worker's frames, which differ in a checkout, and
+    they ignore the message, which is often the only sign of progress within a function.
+    """
+    new, old = (parse_error_text(clean_error_text(text))[0] for text in (error, original))
+    if all(exception.type.endswith("TimeLimitExceeded") for exception in (new, old)):
+        return True  # A worker interrupts the code at any line, and a replay lets it finish.
+    if old.frames and starts_with_summary(original):  # The parser keeps only the first line of a message.
+        summaries = (remove_quoted_arguments(Failure.from_stored(text, None).message) for text in (error, original))
+        messages = [summary.split()[:_COMPARED_WORDS] for summary in summaries]
+    else:
+        messages = [exception.message.split()[:_COMPARED_WORDS_OF_SUMMARY] for exception in (new, old)]
+    functions = {exception.frames[0].rpartition("/")[2] for exception in (new, old) if exception.frames}
+    return (
+        (new.type, new.code) == (old.type, old.code)
+        and all(_is_same_word(*words) for words in zip_longest(*messages, fillvalue=""))
+        and (len(functions) == 1 or not old.frames)
+    )
+
+
+def _is_same_word(new: str, old: str) -> bool:
+    return MASK in new + old or _VARIABLE_TEXT.sub("0", new[:200]) == _VARIABLE_TEXT.sub("0", old[:200])

@@ -1,0 +1,182 @@
+"""Read the export of a dead letter, and the download of its payload."""
+
+import json
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+from deadletters.client.messages import ARGUMENT_HEADERS
+from deadletters.common.calls import get_parameters, read_arguments
+from deadletters.common.exceptions import CannotReplay
+from deadletters.common.json_view import OMITTED
+from deadletters.common.text import MASK, join_pointer
+
+MAX_FILE_BYTES = 256 * 1024 * 1024
+MAX_DEPTH = 300
+JSON = "application/json"
+PICKLE_WARNING = (
+    "Decoding the payload can run any code. It needs --allow-pickle, which is safe only if you trust everyone who "
+    "can publish to its queue or report to its source."
+)
+USE_PAYLOAD = "Download the unmasked payload from the letter's page, and pass it with --payload."
+
+_REQUIRED_FIELDS = {"dead_letter_id": str, "message_id": str, "source": str, "type": str, "attempts": int}
+_OPTIONAL_FIELDS = {
+    **dict.fromkeys(("error", "perspective", "destination", "payload_hidden", "sent_at"), str),
+    **dict.fromkeys(("delays", "times_dead_lettered", "event_version"), int),
+}
+
+
+@dataclass(frozen=True)
+class Export:
+    """An exported letter.
+
+    Attributes:
+        letter: Its fields.
+        text: The JSON of those fields, in which numbers are exact.
+        body: The unmasked payload, if it was downloaded too.
+    """
+
+    letter: Mapping[str, Any]
+    text: bytes
+    body: bytes | None
+
+    @property
+    def error(self) -> str:
+        return self.letter.get("error") or ""
+
+    @property
+    def metadata(self) -> dict[str, Any]:
+        return get_object(self.letter, "metadata")
+
+    @property
+    def headers(self) -> dict[str, Any]:
+        headers = get_object(self.metadata, "headers")
+        return {name: value for name, value in headers.items() if name not in ARGUMENT_HEADERS}
+
+    @property
+    def content_type(self) -> str:
+        return str(get_object(self.metadata, "properties").get("content_type") or JSON)
+
+    @property
+    def has_task(self) -> bool:
+        return self.letter["source"] not in ("inbox", "perspectives") and is_task(self.headers, self.letter["payload"])
+
+    def find_masked(self) -> list[str]:
+        """Return JSON Pointers to the values that the code receives masked or not at all."""
+        payload = self.letter["payload"] if self.body is None else None
+        return [*_find_masked(payload, "/payload"), *_find_masked(self.headers, "/metadata/headers")]
+
+    def find_warnings(self) -> Iterator[str]:
+        if "metadata" not in self.letter:
+            yield "A list export has no headers, parameter names, stream name or event version. Export a single letter."
+        elif self.letter["metadata"] is None:
+            yield "The headers and parameter names are missing, because the export could not mask them."
+        if self.body is None and self.letter.get("payload_hidden"):
+            yield self.letter["payload_hidden"]
+        if self.body is None and self.letter.get("payload_is_decoded"):
+            yield "The payload is a decoded view, in which types may differ from those of the unmasked payload."
+
+    def describe_differences(self) -> list[str]:
+        """Return sentences that say how the replayed message differs from the original."""
+        arguments = read_arguments(self.letter["payload"], get_parameters(self.metadata)) or []
+        names = {f"/payload{argument.pointer}": f" ({argument.name})" for argument in arguments if argument.name}
+        labels = ", ".join(pointer + names.get(pointer, "") for pointer in self.find_masked())
+        masked = [f"These values were masked, so the code receives {MASK} in their place: {labels}"] if labels else []
+        return [*masked, *self.find_warnings()]
+
+
+def read_export(path: str | Path, dead_letter_id: str | UUID | None, payload_path: str | Path | None) -> Export:
+    """Read a letter from a JSON or JSON Lines export. Raises CannotReplay if it is invalid or has nothing to run."""
+    letter, text = _read_letter(Path(path), dead_letter_id)
+    if letter["source"] == "outbox":
+        raise CannotReplay("An outbox letter failed while it was being published, so it has no handler to replay.")
+    export = Export(letter, text, _read_file(Path(payload_path)) if payload_path else None)
+    reason = letter.get("payload_hidden") or letter.get("payload_omitted")
+    if reason and letter["payload"] is None and export.body is None:
+        warning = f" {PICKLE_WARNING}" if export.has_task and may_be_pickle(export.content_type) else ""
+        raise CannotReplay(f"The export has no payload. {reason} {USE_PAYLOAD}{warning}")
+    return export
+
+
+def may_be_pickle(content_type: object) -> bool:
+    """Return True unless a serializer is known to be safe. A custom one may be built on pickle."""
+    return (content_type or JSON) not in (JSON, "application/x-msgpack", "application/x-yaml")
+
+
+def is_task(headers: Mapping[str, Any], payload: Any) -> bool:
+    """Return True if an imported message is a Celery task of protocol 1 or 2."""
+    match payload:
+        case {"task": str(), "id": str()} | [list(), dict(), {"callbacks": _}]:
+            return True
+    return "task" in headers and "id" in headers
+
+
+def _read_file(path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            data = file.read(MAX_FILE_BYTES + 1)
+    except OSError as error:
+        raise CannotReplay(f"{path} cannot be read: {error.strerror}.") from error
+    if len(data) > MAX_FILE_BYTES:
+        raise CannotReplay(f"{path} has more than {MAX_FILE_BYTES:,} bytes.")
+    return data
+
+
+def _read_letter(path: Path, dead_letter_id: str | UUID | None) -> tuple[dict[str, Any], bytes]:
+    """Return the fields of a letter in a JSON or JSON Lines export, and their JSON text."""
+    data, invalid = _read_file(path), f"{path} is not a JSON export of a dead letter"
+    try:
+        data = data.decode(json.detect_encoding(data)).encode()  # A shell or an editor may have changed the encoding.
+        lines = [line for line in data.splitlines() if line.strip()]
+        is_json_lines = bool(lines) and lines[0].rstrip().endswith(b"}")
+        records = [(json.loads(text, parse_int=_parse_int), text) for text in (lines if is_json_lines else [data])]
+    except (ValueError, RecursionError) as error:
+        raise CannotReplay(f"{invalid}: {error}.") from error
+    if not all(isinstance(fields, dict) for fields, _ in records):
+        raise CannotReplay(f"{invalid}: the value is not a JSON object.")
+
+    records = [(fields, text) for fields, text in records if fields.keys() not in ({"export"}, {"end"})]
+    if dead_letter_id:
+        records = [(fields, text) for fields, text in records if fields.get("dead_letter_id") == str(dead_letter_id)]
+    if not records:
+        raise CannotReplay(f"{path} has no letter{f' with the ID {dead_letter_id}' if dead_letter_id else 's'}.")
+    if len(records) > 1:
+        raise CannotReplay(f"{path} has {len(records):,} records. Choose a letter with --letter ID.")
+
+    letter, text = records[0]
+    for name, expected in (_REQUIRED_FIELDS | _OPTIONAL_FIELDS).items():
+        if type(letter.get(name)) is not expected and (name in _REQUIRED_FIELDS or letter.get(name) is not None):
+            raise CannotReplay(f'{invalid}: "{name}" is missing or has the wrong type.')
+    if "payload" not in letter:
+        raise CannotReplay(f'{invalid}: "payload" is missing.')
+    try:
+        letter["message_id"] = UUID(letter["message_id"])
+        letter["sent_at"] = datetime.fromisoformat(letter["sent_at"]) if letter.get("sent_at") else None
+    except ValueError as error:
+        raise CannotReplay(f'{invalid}: "message_id" or "sent_at" is invalid.') from error
+    return letter, text
+
+
+def _parse_int(digits: str) -> int | Decimal:
+    """A handler's payload can have a longer number than `int()` accepts."""
+    return int(digits) if len(digits) <= sys.int_info.default_max_str_digits else Decimal(digits)
+
+
+def get_object(parent: Any, name: str) -> dict[str, Any]:
+    value = parent.get(name) if isinstance(parent, dict) else None
+    return value if isinstance(value, dict) else {}
+
+
+def _find_masked(value: Any, pointer: str) -> Iterator[str]:
+    if (isinstance(value, str) and MASK in value) or (isinstance(value, dict) and OMITTED in value):
+        yield pointer
+    elif isinstance(value, dict | list) and pointer.count("/") <= MAX_DEPTH:
+        for key, child in value.items() if isinstance(value, dict) else enumerate(value):
+            child_pointer = join_pointer(pointer, str(key))
+            yield from [child_pointer] if MASK in str(key) else _find_masked(child, child_pointer)

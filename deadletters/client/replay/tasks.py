@@ -1,0 +1,122 @@
+"""Run the Celery task of an export eagerly, without the rest of its workflow.
+
+Only a worker turns on capture, so a replay reports and journals nothing.
+"""
+
+import json
+import sys
+from collections.abc import Mapping
+from types import TracebackType
+from typing import Any, NoReturn
+
+from celery import Celery, Task, states
+from celery.app.task import Context
+from celery.exceptions import Retry, SoftTimeLimitExceeded, TimeLimitExceeded
+from kombu import compression, serialization
+
+from deadletters.client.binding import SignatureChanged, bind_call
+from deadletters.client.caught import CaughtError, CaughtErrors, RecordFactory, current_errors
+from deadletters.client.replay.base import Replay, add_notes
+from deadletters.client.replay.exports import JSON, PICKLE_WARNING, USE_PAYLOAD, Export, get_object, may_be_pickle
+from deadletters.common import typed_json
+from deadletters.common.calls import get_parameters
+from deadletters.common.exceptions import CannotReplay, NoHandler
+from deadletters.common.introspect import class_name
+
+
+def prepare_task(
+    app: Celery, export: Export, *, allow_pickle: bool, by_position: bool, accept_logged_errors: bool
+) -> Replay:
+    """Find the task of an export and bind its arguments. `client.testing.replay` describes the options and errors."""
+    if not export.has_task:
+        raise CannotReplay('The letter is not a Celery task. To replay a handler, use "manage.py dead_letters replay".')
+    app.loader.import_default_modules()  # They can also register serializers and types.
+    letter = export.letter
+    payload, headers = _decode(export, allow_pickle=allow_pickle)
+    if isinstance(payload, dict):  # Protocol 1.
+        fields, payload = {**payload, **headers}, [payload.get("args") or [], payload.get("kwargs") or {}, None]
+    else:
+        fields = dict(headers)
+    match payload:
+        case [[*args], dict(kwargs), _]:
+            pass
+        case _:
+            raise CannotReplay("The payload does not have the arguments of a Celery task.")
+
+    name = str(fields.get("task") or letter["type"])
+    if (task := app.tasks.get(name)) is None:
+        raise NoHandler(f'The Celery app "{app.main}" has no task named {name}. Is this the app that its workers use?')
+    try:
+        call = bind_call(task, "" if by_position else get_parameters(export.metadata), args, kwargs)
+    except SignatureChanged as error:
+        raise CannotReplay(f"{error} To pass the arguments as they were sent, use --by-position.") from error
+    retries = fields.get("retries")
+    options = {
+        "task_id": str(fields.get("id") or letter["message_id"]),
+        "retries": retries if isinstance(retries, int) else max(letter["attempts"] - 1, 0),
+        "headers": Context(headers).headers,  # Only those that are not Celery's own.
+        "routing_key": letter.get("destination"),
+    }
+
+    def call_task(_deadline: float | None) -> object:
+        errors = CaughtErrors(keeps_records=not accept_logged_errors, earlier_error=sys.exception(), task=task)
+        RecordFactory.install()
+        current_errors.set(errors)  # `Replay.run` has copied the context.
+        result = _apply_task(task, *call, options)
+        if errors.chosen:
+            _raise_caught(errors.chosen)
+        return result
+
+    soft_limit = task.soft_time_limit or app.conf.task_soft_time_limit
+    return Replay(
+        name=name,
+        export=export,
+        function=call_task,
+        is_atomic=False,
+        time_limit=soft_limit or task.time_limit or app.conf.task_time_limit,
+        timeout_error=SoftTimeLimitExceeded if soft_limit else TimeLimitExceeded,
+    )
+
+
+def _decode(export: Export, *, allow_pickle: bool) -> tuple[Any, dict[str, Any]]:
+    """Return a task's payload and headers. Without the unmasked payload, only the export's JSON is decoded."""
+    body, content_type, properties = export.body, export.content_type, get_object(export.metadata, "properties")
+    if body is not None and may_be_pickle(content_type) and not allow_pickle:
+        raise CannotReplay(PICKLE_WARNING)
+    try:
+        if body is None:
+            body, content_type = json.dumps(export.letter["payload"]).encode(), JSON
+        elif method := export.headers.get("compression"):
+            body = compression.decompress(body, method)
+        encoding = "utf-8" if content_type == JSON else properties.get("content_encoding") or "binary"
+        payload = serialization.loads(body, content_type, encoding, accept=[content_type])
+        return payload, typed_json.decode(export.headers)
+    except Exception as error:  # Each serializer has its own errors, which can quote the payload.
+        cause = error.args[0] if error.args and isinstance(error.args[0], Exception) else error
+        hint = f" {USE_PAYLOAD}" if export.body is None else ""
+        raise CannotReplay(f"The task cannot be decoded as {content_type} ({class_name(cause)}).{hint}") from error
+
+
+def _apply_task(task: Task, args: Any, kwargs: Any, options: Mapping[str, Any]) -> object:
+    """Run a task eagerly, so that `retry()` publishes nothing. A retry counts as the error that caused it."""
+    try:
+        result = task.apply(args, kwargs, throw=True, ignore_result=True, **options)
+    except Retry as retry:
+        error = retry.exc if isinstance(retry.exc, BaseException) else retry
+    else:
+        if result.state in (states.SUCCESS, states.IGNORED):
+            return result.result if result.state == states.SUCCESS else None
+        error = result.result
+    raise error
+
+
+def _raise_caught(caught: CaughtError) -> NoReturn:
+    """Raise an error that the task logged or reported, with a traceback that leads the debugger to that place."""
+    error = caught.get_exception()
+    for frame, line_number in reversed(caught.get_callers()):
+        error.with_traceback(TracebackType(error.__traceback__, frame, -1, line_number))
+    if caught.record:
+        add_notes(error, "The task logged this error and returned. If it is harmless, use --accept-logged-errors.")
+    else:
+        add_notes(error, "The task passed this error to report_failure() and returned.")
+    raise error
