@@ -67,7 +67,7 @@ def test_each_failure_keeps_its_own_reason(memory, lead):
     memory.error = Terminal("There is no such queue.")
     recover_and_drain(letter, lead)
 
-    assert get_reasons(letter) == (None, ["expired", "worker_lost", None])
+    assert get_reasons(letter) == ("worker_lost", ["expired", "worker_lost"])
 
 
 def test_label_and_error_text_decide_nothing(memory):

@@ -42,7 +42,7 @@ def claim(worker, letter):
 
 @pytest.mark.parametrize("report", REPORTS)
 def test_refused_letter_keeps_its_failure_and_waits_for_an_operator(worker, report):
-    RecoveryPolicy.objects.create(name="All", cause="imported", is_automatic=True, max_recoveries=5)
+    RecoveryPolicy.objects.create(name="All", source="billing", cause="imported", is_automatic=True, max_recoveries=5)
     letter = worker.fail(source_reason="task_raised")
     before = DeadLetter.objects.values(*FAILURE).get()
 

@@ -329,8 +329,8 @@ def test_refused_redelivery_shows_the_reason_and_keeps_the_original_error(page, 
     response = page.get(letter.get_absolute_url())
 
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
-    assert "message too large" in get_text(response, ".letter-headline")
-    assert "no such order" in get_text(response, "#timeline")
+    assert "message too large" in get_text(response, "[data-refusal]")
+    assert "no such order" in get_text(response, ".letter-headline")
     assert not select(response, "[data-letter-warning]")
 
 
