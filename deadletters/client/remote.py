@@ -152,7 +152,7 @@ class RemoteDashboard:
         claimed_at = time.monotonic()
         claim = self.api.post("claims", request, "recoveries")
         self.claim_id = uuid4()  # Until here, a lost response is fetched again under the same ID.
-        # After the lease, another worker may publish the same tasks.
+        # After the lease, the letters reopen, and an operator may send them again.
         deadline = claimed_at + read_seconds(claim.get("lease_seconds"), default=60, maximum=3600) / 2
         self.broker_problem = ""
         for recovery in claim["recoveries"]:

@@ -11,6 +11,7 @@ from uuid import UUID
 from django.db.models.fields.json import KT
 from uuid_utils.compat import uuid7
 
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.tokens import format_token
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
@@ -131,6 +132,13 @@ class Store:
         letters = load_letters(list(secrets.values()), max_bytes)
         return {key: LoadedRecovery(format_token(secret), letters.get(secret)) for key, secret in secrets.items()}
 
+    def get_max_attempts(self, dead_letter_id: UUID) -> int | None:
+        """Return the `max_attempts` with which a letter's message was first sent."""
+        limit = (
+            DeadLetter.objects.filter(pk=dead_letter_id).values_list(KT("source_row__max_attempts"), flat=True).first()
+        )
+        return int(limit) if limit else None
+
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
         """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""
         letters = (
@@ -245,6 +253,7 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "dead_letter_id": str(uuid7()),
         "source_id": str(message.source_id),
         "failure_reason": int(message.reason),
+        "source_reason": SourceReason.TASK_INTERRUPTED if message.is_outcome_unknown else None,
         "error_text": text,
         "summary": summary,
         "failure_detail": message.failure.structure() if message.failure else None,

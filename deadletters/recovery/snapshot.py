@@ -79,7 +79,8 @@ _WARNED_ITEMS_SQL = """
       FROM deadletters_recovery_items i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
      CROSS JOIN LATERAL deadletters_get_warnings(l.dead_letter_id) AS w(warnings)
-     WHERE i.run_id = %(run)s AND i.state = 'waiting' AND (l.origin ? 'warnings' OR l.recoveries_total > 0)
+     WHERE i.run_id = %(run)s AND i.state = 'waiting'
+       AND (l.origin ? 'warnings' OR l.recoveries_total > 0 OR l.source_reason = 'task_interrupted')
        AND cardinality(w.warnings) > 0
 """
 

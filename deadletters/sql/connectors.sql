@@ -309,8 +309,7 @@ END $$;
 
 -- Inserts an outbox message that redelivers each imported letter through its connector. The body stays in the letter.
 --
--- The message of a remote source waits for a worker of that source; see remote.sql. It uses an attempt only if that
--- worker is lost, which says nothing about a canary.
+-- The message of a remote source waits for a worker of that source; see remote.sql.
 --
 -- p_messages: as for deadletters_emit_wh_outbox. Only those whose source is 'connector' are used.
 -- p_generation: the target of a build retry. If a worker of a remote source has that build, no other may claim the message.

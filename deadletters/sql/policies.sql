@@ -4,11 +4,16 @@
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
 -- Returns the sentences that an operator must read before a letter is recovered: those of its connector, and those
--- that follow from its earlier recoveries. A letter that has any is never recovered automatically. Takes no locks.
+-- that follow from its earlier attempts. A letter that has any is never recovered automatically. Takes no locks.
 CREATE FUNCTION deadletters_get_warnings(p_letter uuid) RETURNS text[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN (
         SELECT ARRAY(SELECT jsonb_array_elements_text(l.origin -> 'warnings')) || array_remove(ARRAY[
+               CASE WHEN l.origin IS NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}} AND (
+                         l.source_reason = 'task_interrupted' OR EXISTS (
+                         SELECT FROM deadletters_occurrences o
+                          WHERE o.dead_letter_id = l.dead_letter_id AND o.source_reason = 'task_interrupted' OFFSET 0)) THEN
+                    'An attempt was interrupted, and its outcome is unknown. It may have done some or all of its work.' END,
                CASE WHEN t.has_succeeded THEN
                     'An earlier recovery of this letter succeeded. Recovering it again would repeat the work.' END,
                CASE WHEN t.has_no_outcome THEN
@@ -76,7 +81,7 @@ LANGUAGE sql STABLE AS $$
            WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
            WHEN holder.group_id IS NOT NULL THEN 'group_held'
            -- The first condition saves a call for most letters.
-           WHEN (l.origin ? 'warnings' OR l.recoveries_total > 0)
+           WHEN (l.origin ? 'warnings' OR l.recoveries_total > 0 OR l.source_reason = 'task_interrupted')
                 AND cardinality(deadletters_get_warnings(l.dead_letter_id)) > 0 THEN 'has_warnings'
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
            WHEN l.origin ? 'refusal' THEN 'refused'

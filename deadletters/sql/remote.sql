@@ -3,9 +3,9 @@
 -- They are outbox rows in a lane that drainers skip. lease_token is the id of the claim, and instance_id that of the
 -- worker. They have no stream.
 
--- Returns the recoveries that a worker may claim now, oldest first, and whether another claim had each of them.
+-- Returns the recoveries that a worker may claim now, oldest first, and whether the claim of each has expired.
 --
--- A recovery is taken over once its lease has expired and its holder has been silent for p_lease, or p_patience after
+-- The caller ends an expired claim. It is returned once its holder has been silent for p_lease, or p_patience after
 -- the claim. The worker must itself have been in contact for p_lease: after an outage of the dashboard, every holder
 -- looks silent, and needs time to send its acknowledgements. The same goes for a letter whose broker the worker does
 -- not list, which is left for p_patience to the workers that do.
@@ -16,7 +16,7 @@
 CREATE FUNCTION deadletters_lock_claimable(
     p_source text, p_worker uuid, p_destinations text[], p_brokers text[], p_limit integer, p_max_bytes bigint,
     p_lease interval, p_patience interval, p_now timestamptz DEFAULT clock_timestamp()
-) RETURNS TABLE (message_id uuid, is_takeover boolean) LANGUAGE plpgsql{{by_key}} SET enable_sort = off AS $$
+) RETURNS TABLE (message_id uuid, is_expired boolean) LANGUAGE plpgsql{{by_key}} SET enable_sort = off AS $$
 #variable_conflict use_column
 DECLARE
     v_lane text := '{{remote_prefix}}' || p_source;
@@ -25,7 +25,7 @@ DECLARE
     v_count integer := 0;
     v_bytes bigint := 0;
     v_candidates NO SCROLL CURSOR FOR
-        SELECT w.message_id, w.dead_letter_id, w.xmin AS version, w.lease_token IS NOT NULL AS is_takeover, l.bytes
+        SELECT w.message_id, w.dead_letter_id, w.xmin AS version, w.lease_token IS NOT NULL AS is_expired, l.bytes
           FROM wh_outbox w
          CROSS JOIN LATERAL (
                SELECT coalesce(l.envelope_bytes + octet_length(l.metadata::text), 0) AS bytes FROM wh_dead_letters l
@@ -58,7 +58,7 @@ BEGIN
           WHERE l.dead_letter_id = v_next.dead_letter_id AND w.message_id = v_next.message_id AND w.xmin = v_next.version
             FOR UPDATE OF l, w SKIP LOCKED;
         CONTINUE WHEN NOT FOUND;
-        RETURN QUERY SELECT v_next.message_id, v_next.is_takeover;
+        RETURN QUERY SELECT v_next.message_id, v_next.is_expired;
         v_count := v_count + 1;
         v_bytes := v_bytes + v_next.bytes;
         EXIT WHEN v_count >= p_limit;

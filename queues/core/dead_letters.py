@@ -34,6 +34,7 @@ class FailedMessage:
         lease_token: The message is moved only if it still has this lease.
         blocks_stream: Block the message's stream until the dead letter is resolved.
         may_have_secrets: False if the message need not be read to find secrets that the error quotes.
+        is_outcome_unknown: A handler that must not be repeated was interrupted, so the letter needs a warning.
     """
 
     source: str
@@ -48,6 +49,7 @@ class FailedMessage:
     lease_token: UUID
     blocks_stream: bool = False
     may_have_secrets: bool = True
+    is_outcome_unknown: bool = False
     message_type: str = ""
 
 
@@ -131,6 +133,10 @@ class DeadLetterStore(Protocol):
 
         Nothing larger than `max_bytes` is loaded for one message. A message that has no token is omitted.
         """
+        ...
+
+    def get_max_attempts(self, dead_letter_id: UUID) -> int | None:
+        """Return the `max_attempts` with which a letter's message was first sent."""
         ...
 
     def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:

@@ -32,6 +32,7 @@ class Claim:
         start_by: The `time.monotonic()` value after which messages that have not started are released.
         renew_at: The `time.monotonic()` value at which the lease is next renewed.
         jobs: The jobs whose messages have not all been recorded or released yet.
+        is_abandoned: The process is about to release the unstarted messages and exit, so none may start.
     """
 
     lane: Lane
@@ -41,6 +42,7 @@ class Claim:
     start_by: float
     renew_at: float
     jobs: set["Job"] = field(default_factory=set)
+    is_abandoned: bool = False
 
 
 @dataclass(slots=True, eq=False)

@@ -31,7 +31,7 @@ class State(IntEnum):
     IDLE = ord(".")
     """Not started, or already recorded in the database."""
     STARTING = ord(">")
-    """The start of a message that runs alone is being recorded. Its handler has not been called."""
+    """The attempt has had no effect: its start is being recorded, or its connector was not ready."""
     RUNNING = ord("R")
     """The message's own code is running, so the message may be the cause of a crash."""
     UNRECORDED = ord("N")

@@ -104,7 +104,7 @@ def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) 
         return delivery.failed(PublishUnconfirmed("The destination did not confirm the message."))
     if state is not State.RUNNING or state_counts[State.TIMED_OUT]:
         return delivery.interrupted()
-    if state_counts[State.RUNNING] + state_counts[State.UNRECORDED] > 1:
+    if delivery.may_repeat and state_counts[State.RUNNING] + state_counts[State.UNRECORDED] > 1:
         # Any of them could have caused the crash. The attempt only counts if the message crashes again, alone.
         return Result(delivery, OutcomeKind.WORKER_LOST, attempt, delay=timedelta(0), suspect=True)
 

@@ -92,6 +92,11 @@ class Session:
         """True if a query has found the connection lost, even if a handler has caught that error."""
         return self.connection.connection is not None and bool(self.connection.connection.broken)
 
+    def release_connection(self) -> None:
+        """Return a connection that no handler has used to the pool, unless it is kept open."""
+        if self.pooled and not self.keep_open:
+            self.connection.close()
+
     def mark_transaction(self) -> None:
         """Mark the current transaction, so that `check_transaction` and `has_handler_committed` notice if it ends."""
         with self.connection.cursor() as cursor:

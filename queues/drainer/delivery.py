@@ -2,13 +2,14 @@
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from fnmatch import fnmatchcase
 
 from deadletters.common.failures.failure import Failure, attribution
-from queues.conf import conf
+from queues.conf import conf, dead_letter_store
 from queues.core.classifiers import DEFAULT_CLASSIFIERS
+from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.exceptions import AttemptInterrupted, NotReady, PublishUnconfirmed, TimeLimitExceeded
 from queues.core.outcomes import (
     Cause,
@@ -46,6 +47,7 @@ class Delivery:
         started_at: When the handler was called, in seconds since the epoch, or None if it was not called.
         deadline: While user code is running, the `time.monotonic()` value by which it must return.
         may_have_secrets: False if `check_for_secrets` has found no sign of a value that an error must not show.
+        runs_once: The handler is not atomic and has one attempt, so it is not called again after an interruption.
     """
 
     lease: Lease
@@ -57,6 +59,30 @@ class Delivery:
     started_at: float | None = None
     deadline: float | None = None
     may_have_secrets: bool = True
+    runs_once: bool = False
+
+    def __post_init__(self) -> None:
+        source, row, handler = self.lease.queue.source, self.row, self.handler
+        if source == OUTBOX:
+            return
+        if handler is None:  # Another build may have recorded a start, for which there is only one other reason.
+            self.runs_once = row.was_started and not row.may_have_crashed
+        elif not handler.atomic and self.limits.max_attempts == 1:
+            self.runs_once = True
+            # A canary has one attempt even if it is safe to repeat, so the message's own limit decides.
+            if row.dead_letter_id and row.max_attempts == 1 and (store := dead_letter_store()):
+                limits = conf().get_retry_limits(source, handler, store.get_max_attempts(row.dead_letter_id))
+                self.runs_once = limits.max_attempts == 1
+
+    @property
+    def is_redelivery(self) -> bool:
+        """True if the message is a connector's recovery."""
+        return self.lease.queue.source == OUTBOX and self.row.lane.startswith(CONNECTOR_PREFIX)
+
+    @property
+    def may_repeat(self) -> bool:
+        """True if an attempt whose outcome is unknown may be made again."""
+        return not (self.runs_once or self.is_redelivery)
 
     @property
     def releases(self) -> int:
@@ -101,8 +127,8 @@ class Delivery:
             return self.released(max(error.wait, timedelta(seconds=conf().backoff_base_seconds)))
         attempts = self.row.attempts + 1
         handling = classify_error(error, classifiers)
-        runs_once = self.handler and not self.handler.is_repeatable and self.limits.max_attempts == 1
-        if runs_once and handling.action is ErrorAction.RETRY:
+        is_final = self.handler and not self.handler.is_repeatable and self.limits.max_attempts == 1
+        if is_final and handling.action is ErrorAction.RETRY:
             handling = ErrorHandling(action=ErrorAction.TERMINAL, reason=handling.reason)
         decision = decide(
             handling,
@@ -118,7 +144,14 @@ class Delivery:
         result.failure = attribution(error)
         if type(error) is TimeLimitExceeded:
             result.timeout = f"{self.row.message_type}: {error}"
+            if not self.may_repeat:
+                return self.unconfirmed(result)
         return result
+
+    def unconfirmed(self, failure: "Result") -> "Result":
+        """Return the result that dead-letters a message with a warning, because its attempt may have taken effect."""
+        cause = failure.cause or Cause.WORKER_LOST
+        return replace(failure, kind=OutcomeKind.UNCONFIRMED, cause=cause, reason=FailureReason.LEASE_EXPIRED)
 
     def released(self, delay: timedelta = timedelta(0)) -> "Result":
         """Return a result that retries the message after `delay` without using one of its attempts."""
@@ -136,13 +169,15 @@ class Delivery:
     def interrupted(self, failure: "Result | None" = None) -> "Result":
         """Return the result of an attempt that an outage, a kill or another message has cut short.
 
-        The attempt is refunded. A message can cause an outage too, so after MAX_REFUNDS it runs alone, and from then on
-        its attempts count.
+        The attempt is refunded if it may be repeated. A message can cause an outage too, so after MAX_REFUNDS it runs
+        alone, and from then on its attempts count.
 
         Args:
             failure: The result to record if the attempt counts.
         """
         failure = failure or self.failed(AttemptInterrupted())
+        if not self.may_repeat:
+            return self.unconfirmed(replace(failure, cause=Cause.WORKER_LOST))
         if self.releases < MAX_REFUNDS:
             kind, suspect = OutcomeKind.RELEASED, self.row.suspect
         elif not self.row.may_have_crashed:
@@ -165,7 +200,7 @@ class Delivery:
     def worker_lost(self) -> "Result":
         """Return the result of an attempt that ended with its process. `row.attempts` must already include it."""
         result = Result(self, OutcomeKind.WORKER_LOST, self.row.attempts, reason=FailureReason.LEASE_EXPIRED)
-        if self.is_exhausted:
+        if self.is_exhausted or not self.may_repeat:
             result.cause, result.failure = Cause.WORKER_LOST, Failure(message=WORKER_LOST_MESSAGE)
             result.last_error = self.body.error if self.body else None
         return result

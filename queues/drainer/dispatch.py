@@ -87,6 +87,8 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     body = delivery.body = delivery.body or load_messages(queue.source, [row]).get(row.position)
     if body is None:  # An operator has removed the message.
         return delivery.released()
+    if delivery.is_redelivery and row.may_have_crashed:
+        return delivery.worker_lost()
     if delivery.is_exhausted:
         return delivery.worker_lost() if row.lost_worker else _exhausted(delivery, body)
     if handler is None:

@@ -41,12 +41,13 @@ class JobRunner:
         self.stopped_streams: set[UUID] = set()
 
     def run(self) -> None:
-        while delivery := self.next_delivery():
+        while not self.job.claim.is_abandoned and (delivery := self.next_delivery()):
             try:
                 # The journal would be lost with the host. A start in the database counts the attempt even then.
-                if delivery.row.may_have_crashed and not delivery.is_exhausted:
+                if (delivery.runs_once or delivery.row.may_have_crashed) and not delivery.is_exhausted:
                     self.journal.set_state(delivery.index, State.STARTING)
                     delivery.lease.record_start(delivery.row.message_id)
+                    self.session.release_connection()
                 if self.job.claim.lane.is_atomic:
                     self.run_atomic(delivery)
                 else:
@@ -176,8 +177,12 @@ class JobRunner:
         result = delivery.failed(error, classifiers())
         if result.kind in (OutcomeKind.FAILURE, OutcomeKind.TERMINAL):
             result.may_be_outage = bool(result.timeout) or self.session.is_broken or is_connection_error(error)
-        is_unconfirmed = result.kind is OutcomeKind.UNCONFIRMED
-        self.journal.set_state(delivery.index, State.UNCONFIRMED if is_unconfirmed else State.UNRECORDED)
+            if self.session.is_broken and not delivery.may_repeat:
+                result = delivery.unconfirmed(result)
+        is_unconfirmed = result.kind is OutcomeKind.UNCONFIRMED and delivery.may_repeat
+        state = State.UNCONFIRMED if is_unconfirmed else State.UNRECORDED
+        is_unsent = delivery.is_redelivery and result.kind is OutcomeKind.RELEASED
+        self.journal.set_state(delivery.index, State.STARTING if is_unsent else state)
         return result
 
     def call_handler(self, delivery: Delivery) -> Result:
@@ -186,7 +191,8 @@ class JobRunner:
         This starts the time limit. The caller clears the deadline when no more user code can run.
         """
         self.journal.set_state(delivery.index, State.RUNNING)
-        call = dispatch.prepare(delivery)
+        # In this order, either the watchdog sees that the message is running, or the handler is not called.
+        call = delivery.not_called() if self.job.claim.is_abandoned else dispatch.prepare(delivery)
         body, delivery.body = delivery.body, None  # The claim may stay in memory much longer than this message runs.
         if isinstance(call, Result):
             delivery.check_for_secrets(body)

@@ -482,6 +482,8 @@ class ThreadedDrain(Drain):
             return
         self.exit_at = min(self.exit_at, time.monotonic() + conf().shutdown_grace_seconds)
         if self.worker_count <= len(overdue) or time.monotonic() >= self.exit_at:
+            for claim in self.claims:
+                claim.is_abandoned = True
             watchdog.exit_process(
                 overdue, self.journal_directory, running_alone=self.worker_count == 1, outage_at=self.outage_at
             )

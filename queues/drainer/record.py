@@ -15,7 +15,7 @@ from queues.conf import conf, dead_letter_store
 from queues.core.backoff import backoff
 from queues.core.dead_letters import DeadLetterStore, FailedMessage, MessageIdentity, RecoveryAttempt
 from queues.core.exceptions import LeaseLost
-from queues.core.outcomes import Cause, OutcomeKind, attempts_used
+from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
 from queues.core.sources import OUTBOX
 from queues.db import fetch_value
 from queues.drainer.database import is_connection_error
@@ -102,7 +102,8 @@ def save(results: list[Result]) -> list[Result]:
             return [late]
         if result.kind is OutcomeKind.SUCCESS:
             log.exception("acknowledgement_failed", message_id=message_id)
-            return save([replace(result.delivery.failed(error), kind=OutcomeKind.UNCONFIRMED)])
+            failed = replace(result.delivery.failed(error), kind=OutcomeKind.UNCONFIRMED)
+            return save([failed if result.delivery.may_repeat else result.delivery.unconfirmed(failed)])
         if result.cause:
             log.exception("dead_letter_move_failed", message_id=message_id)
             return save([replace(result, cause=None)])
@@ -153,6 +154,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         lease_token=delivery.lease.token,
         blocks_stream=delivery.blocks_stream,
         may_have_secrets=delivery.may_have_secrets,
+        is_outcome_unknown=delivery.runs_once and result.reason is FailureReason.LEASE_EXPIRED,
     )
     fallbacks = [
         result.failure and Failure(message=result.failure.message),

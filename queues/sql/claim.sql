@@ -159,7 +159,7 @@ END $$;
 
 -- Counts the attempts of messages whose lease expired. Their drainer is gone, and its crash journal was not read.
 --
--- If the start was recorded, the message was running alone and its attempt is already counted. It is marked with
+-- If the start was recorded, the message was running and its attempt is already counted. It is marked with
 -- the reason LEASE_EXPIRED. Any other message may or may not have been running. It becomes a suspect and gets one
 -- provisional attempt, which only counts towards its limit if it later crashes while running alone.
 CREATE FUNCTION queues_count_expired_{{work}}(p_messages uuid[]) RETURNS void LANGUAGE sql STRICT{{planned}} AS $$

@@ -47,7 +47,11 @@ BEGIN
              WHERE w.stream_id = v_stream.stream_id AND w.processed_at IS NULL{{in_queue}}
              ORDER BY w.position LIMIT 1000) f
          WHERE f.started_at IS NOT NULL);
-    UPDATE {{work}} w SET releases = w.releases + 1, started_at = NULL
+    -- A start that follows no crash is that of a non-atomic handler with one attempt, which cannot be rolled back.
+    UPDATE {{work}} w
+       SET releases = w.releases + ((w.suspect OR w.failure_reason = {{FailureReason.LEASE_EXPIRED}}) IS TRUE)::integer,
+           failure_reason = CASE WHEN w.suspect THEN w.failure_reason ELSE {{FailureReason.LEASE_EXPIRED}} END,
+           started_at = NULL
      WHERE w.started_at IS NOT NULL AND (w.{{id}} = p_message OR w.{{id}} = ANY (v_started));
     UPDATE {{work}} w SET scheduled_for = p_until, lease_token = NULL, lease_expiry = NULL, instance_id = NULL
      WHERE w.{{id}} = p_message;

@@ -59,7 +59,8 @@ BEGIN
     RETURN v_deleted + v_updated;
 END $$;
 
--- Counts an attempt before its handler is called. Used for messages that run alone after a crash.
+-- Counts an attempt before its handler is called. Used for messages that run alone after a crash, and for
+-- non-atomic handlers with one attempt.
 --
 -- Returns false if the lease was lost. Locks: the stream, so that an operator who revokes its lease sees the attempt
 -- and can refund it; then the message.

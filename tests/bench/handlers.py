@@ -32,7 +32,7 @@ def ping(message):
 
 
 @handles("bench.write")
-@handles("bench.write_autocommit", atomic=False)
+@handles("bench.write_autocommit", atomic=False, max_attempts=1)  # The defaults of a task.
 @handles("bench.write_batch", batch_commit=True)
 def write(message):
     work.write(message.payload)

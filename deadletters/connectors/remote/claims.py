@@ -40,6 +40,7 @@ MAX_CLAIM_BYTES = 8 * 1024 * 1024
 PATIENCE = timedelta(minutes=10)
 """How long a recovery is left to a live worker that does not acknowledge it, or to the silent workers of its broker."""
 RELEASE_DELAY = timedelta(seconds=3)
+EXPIRED_MESSAGE = "The worker did not acknowledge the recovery. It may have been published, so it was not sent again."
 OUTCOMES = ("published", "unconfirmed", "released", "refused")
 
 
@@ -81,22 +82,22 @@ def claim(
     # This also locks the worker's row, so a repeated request waits for the first.
     record_contact(source, worker_id, destinations=destinations, **({"brokers": brokers} if brokers else {}))
     held = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
-    takeovers = dict.fromkeys(_lock(held), False)
-    if not takeovers:
+    expired_by_id = dict.fromkeys(_lock(held), False)
+    if not expired_by_id:
         names = [list(filter(is_storable_text, values)) for values in (destinations, brokers)]
-        takeovers = dict(
+        expired_by_id = dict(
             fetch_all(
                 "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s)",
                 [source, worker_id, *names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, conf().lease, PATIENCE],
             )
         )
-    if not takeovers:
+    if not expired_by_id:
         return []
 
-    deliveries = _lease(takeovers, claim_id, worker_id)
+    deliveries = _lease(expired_by_id, claim_id, worker_id)
     secrets = find_token_secrets([(each.row.dead_letter_id, each.row.cycle) for each in deliveries])
     letters = load_letters(list(secrets.values()))
-    recoveries, results, lost = [], [], []
+    recoveries, results = [], []
     for delivery in deliveries:
         secret = secrets.get((delivery.row.dead_letter_id, delivery.row.cycle))
         if secret is None or secret not in letters:  # A receipt or a new failure has overtaken the acknowledgement.
@@ -107,13 +108,9 @@ def claim(
             message = "The broker did not confirm the message. It may have arrived, so it was not sent again."
             results.append(_end(delivery, message))
             continue
-        if takeovers[delivery.row.message_id]:
-            delivery.row = delivery.row._replace(attempts=delivery.row.attempts + 1)
-            result = delivery.worker_lost()
-            if result.cause:
-                results.append(result)
-                continue
-            lost.append(result)
+        if expired_by_id[delivery.row.message_id]:
+            results.append(_end(delivery, EXPIRED_MESSAGE, is_claimed=True))
+            continue
         metadata = json.loads(letter.metadata)
         recoveries.append(
             {
@@ -128,10 +125,6 @@ def claim(
                 "is_edited": letter.is_edited,
             }
         )
-    if lost:
-        rows = [OutboxMessage(pk=each.delivery.row.message_id, attempts=each.attempts) for each in lost]
-        OutboxMessage.objects.bulk_update(rows, ["attempts"])
-        record.write_log(lost)
     if results:
         record.write(results)
     return recoveries
@@ -180,10 +173,11 @@ def end_overtaken(source: str, tokens: Iterable[object]) -> None:
 
 
 def end_abandoned(limit: int) -> int:
-    """End up to `limit` recoveries that no worker needs to claim, or whose source was removed. Return their number."""
+    """End up to `limit` recoveries that are overtaken or expired, or have lost their source. Return their number."""
     is_removed = ~Q(source__in=RemoteSource.objects.values("name"))
     is_overtaken = ~_is_awaited() & (Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
-    return _end_rows(_get_rows().filter(is_removed | is_overtaken), limit)
+    is_expired = Q(lease_expiry__lte=Now() - conf().lease)  # The holder may be waiting for the dashboard to restart.
+    return _end_rows(_get_rows().filter(is_removed | is_overtaken | is_expired), limit)
 
 
 def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str, Any]]:
@@ -231,20 +225,20 @@ def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[
 
 
 def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
-    """Delete the rows that have been overtaken, and reopen the letters of the others, whose source was removed."""
+    """Delete the rows that have been overtaken, and reopen the letters of the others."""
     if not (message_ids := _lock(rows, limit)):
         return 0
     awaited = OutboxMessage.objects.filter(_is_awaited(), pk__in=message_ids)
     claim_ids = dict(awaited.values_list("pk", "lease_token"))
-    message = "The source was removed before a worker acknowledged the recovery."
-    record.write(
-        [
-            _end(delivery, message, is_claimed=claim_ids[delivery.row.message_id] is not None)
-            if delivery.row.message_id in claim_ids
-            else Result(delivery, OutcomeKind.SUCCESS, delivery.row.attempts)
-            for delivery in _lease(message_ids, uuid4(), uuid4())
-        ]
-    )
+    results = []
+    for delivery in _lease(message_ids, uuid4(), uuid4()):
+        if delivery.row.message_id not in claim_ids:
+            results.append(Result(delivery, OutcomeKind.SUCCESS, delivery.row.attempts))
+        elif claim_ids[delivery.row.message_id]:
+            results.append(_end(delivery, EXPIRED_MESSAGE, is_claimed=True))
+        else:
+            results.append(_end(delivery, "The source was removed before a worker claimed the recovery."))
+    record.write(results)
     return len(message_ids)
 
 

@@ -190,7 +190,7 @@ def test_killed_import_neither_loses_nor_repeats_a_failure(source, step):
 @pytest.mark.slow
 @pytest.mark.parametrize("step", REDELIVERY_STEPS)
 @pytest.mark.parametrize("source", SOURCES, indirect=True)
-def test_killed_redelivery_is_completed_by_the_next_drain(source, step, lea):
+def test_killed_redelivery_reopens_its_letter_with_a_warning(source, step, lea):
     (body,) = source.add_failures(1)
     import_from_source()
     recover_all(lea)
@@ -202,5 +202,6 @@ def test_killed_redelivery_is_completed_by_the_next_drain(source, step, lea):
     for _ in range(2):  # The first drain may only record the crash and schedule a retry.
         OutboxMessage.objects.update(scheduled_for=Now())
         drain("wh_outbox")
-    assert DeadLetter.objects.get().redelivered_at is not None
-    assert source.take_redelivered() in ([[body]] if step == "claimed" else [[body], [body, body]])
+    assert DeadLetter.objects.get().get_warnings()
+    assert not OutboxMessage.objects.exists()
+    assert source.take_redelivered() == ([] if step == "claimed" else [body])

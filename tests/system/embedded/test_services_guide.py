@@ -277,6 +277,10 @@ def test_two_services_recover_their_own_tasks_despite_an_outage_and_a_killed_wor
         assert billing.read("runs") == ""
         dashboard.start_web()
 
+        # Nobody knows whether the killed worker published its recovery, so an operator decides.
+        eventually(charge.get_warnings, "the expired claim gives a warning")
+        assert (billing.read("runs"), operators[billing].recover(charge)) == ("", 200)
+
         recovered = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED)
         eventually(lambda: recovered.count() == 2, "both letters are recovered")
         for letter in (charge, shipment):

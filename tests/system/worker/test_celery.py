@@ -262,9 +262,9 @@ def test_draining_continues_after_the_broker_loses_its_data(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("message_type", ["test.Gate", "test.GateNonAtomic"])
-def test_handler_that_outlives_its_database_is_retried(cluster, message_type):
-    payload = start_at_gate(cluster, message_type, max_attempts=1)
+@pytest.mark.parametrize(("message_type", "max_attempts"), [("test.Gate", 1), ("test.GateNonAtomic", 2)])
+def test_handler_that_outlives_its_database_is_retried(cluster, message_type, max_attempts):
+    payload = start_at_gate(cluster, message_type, max_attempts=max_attempts)
     cluster.servers.postgres.stop()
     try:
         failed_tasks = cluster.log(cluster.worker).count("raised unexpected")

@@ -84,6 +84,27 @@ def test_quicker_types_are_served_while_an_overdue_handler_waits_for_a_slow_one(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("interruption", ["lost host", "time limit"])
+def test_interrupted_non_atomic_handler_with_one_attempt_is_not_repeated(shop, interruption):
+    shop.settings = {"SHUTDOWN_GRACE_SECONDS": 0.1}
+    started, _ = (send("test.GateNonAtomic", name, max_attempts=1) for name in ("started", "waiting"))
+    drainer = shop.drainer()
+    eventually(shop.starts, "the handler starts")
+
+    if interruption == "lost host":
+        drainer.kill()
+    else:
+        send("test.Hang", "overdue")
+    drainer.wait()
+    shutil.rmtree(shop.journal_dir)
+    expire_leases()
+    shop.gate.touch()
+
+    assert (shop.drainer().wait(), shop.starts("test.GateNonAtomic")) == (0, ["started", "waiting"])
+    assert DeadLetter.objects.get(source_id=started.message_id).get_warnings()
+
+
+@pytest.mark.slow
 def test_handler_interrupted_by_an_overdue_one_uses_no_attempt(shop):
     shop.settings = {"SHUTDOWN_GRACE_SECONDS": 0.1}
     overdue = send("test.Hang", "overdue").message_id

@@ -146,13 +146,22 @@ def test_build_retry_is_claimed_only_by_its_build(worker, colleague):
     assert (len(worker.claim()), len(colleague.claim())) == (0, 1)
 
 
-def test_recovery_of_a_silent_worker_is_taken_over(worker, colleague, letter):
-    (first,) = worker.claim()
-    pass_time(LEASE, colleague)
+@pytest.mark.parametrize("is_swept", [False, True])
+@pytest.mark.parametrize("outcome", claims.OUTCOMES)
+def test_expired_claim_is_not_sent_again_and_a_late_receipt_closes_it(worker, colleague, letter, is_swept, outcome):
+    (recovery,) = worker.claim()
+    recover(worker.fail(id="unclaimed"))
+    pass_time(2 * LEASE, colleague)
 
-    (second,) = colleague.claim()
+    if is_swept:
+        timeouts.sweep()
+        assert get_state(letter)[1]
+    assert [each["id"] for each in colleague.claim()] == ["unclaimed"]
+    worker.send(acknowledgement(recovery, outcome))
+    assert get_state(letter)[1]
 
-    assert (second["recovery_id"], second["token"]) == (first["recovery_id"], first["token"])
+    worker.send(receipt(recovery["token"]))
+    assert get_state(letter) == (RecoveryStatus.RECOVERED, False)
 
 
 def test_outage_of_the_dashboard_gives_the_holder_another_lease_to_acknowledge(worker, colleague, letter):
@@ -160,55 +169,30 @@ def test_outage_of_the_dashboard_gives_the_holder_another_lease_to_acknowledge(w
     pass_time(PATIENCE)
     assert colleague.claim() == []
     pass_time(LEASE - 10, colleague)
-    assert colleague.claim() == []
+    assert (colleague.claim(), get_state(letter)[1]) == ([], False)
     pass_time(10, colleague)
-    assert len(colleague.claim()) == 1
+    assert (colleague.claim(), get_state(letter)[1]) == ([], True)
 
 
-def test_live_holder_keeps_its_recovery_for_ten_minutes(worker, colleague, letter):
-    worker.claim()
-    pass_time(PATIENCE - 10, worker, colleague)
+def test_late_release_by_a_live_holder_keeps_the_recovery_queued(worker, colleague, letter):
+    (recovery,) = worker.claim()
+    pass_time(LEASE, worker, colleague)
+    timeouts.sweep()
     assert colleague.claim() == []
-    pass_time(10, worker, colleague)
+
+    worker.send(acknowledgement(recovery, "released"))
+    pass_time(4, colleague)
+
     assert len(colleague.claim()) == 1
 
 
-def test_letter_reopens_with_a_warning_after_three_lost_workers(letter):
-    counts = []
-    for _ in range(4):
-        worker = RemoteWorker()
-        worker.beat()
-        pass_time(LEASE, worker)
-        counts.append(len(worker.claim()))
-
-    assert counts == [1, 1, 1, 0]
-    assert get_state(letter)[1]
-    assert (letter.refusal_code, OutboxMessage.objects.count()) == ("worker_lost", 0)
-
-
-@pytest.mark.parametrize(("outcome", "rows"), [("published", 0), ("released", 1), ("refused", 1), ("unconfirmed", 1)])
-def test_only_published_counts_after_a_takeover(worker, colleague, letter, outcome, rows):
-    (first,) = worker.claim()
-    pass_time(LEASE, colleague)
-    (second,) = colleague.claim()
-
-    worker.send(acknowledgement(first, outcome))
-
-    assert OutboxMessage.objects.filter(lease_token=second["claim_id"]).count() == rows
-    assert get_state(letter) == (RecoveryStatus.RECOVERING, False)
-
-
-@pytest.mark.parametrize("is_takeover", [False, True])
-def test_refusal_reopens_the_letter_and_warns_if_a_lost_worker_had_it(worker, colleague, letter, is_takeover):
-    if is_takeover:
-        worker.claim()
-        pass_time(LEASE, colleague)
+def test_refusal_reopens_the_letter_without_a_warning(colleague, letter):
     (recovery,) = colleague.claim()
 
     colleague.send(acknowledgement(recovery, "refused", error=f"No queue\0 {colleague.token}"))
 
     status, has_warning = get_state(letter)
-    assert (status in (RecoveryStatus.PENDING, RecoveryStatus.HELD), has_warning) == (True, is_takeover)
+    assert (status in (RecoveryStatus.PENDING, RecoveryStatus.HELD), has_warning) == (True, False)
     assert letter.refusal.startswith("No queue")
     assert colleague.token not in letter.refusal
 
@@ -291,15 +275,15 @@ def test_recovery_times_out_and_warns_only_if_a_worker_had_it(worker, letter, is
     assert get_state(letter) == (RecoveryStatus.HELD, is_claimed)
 
 
-def test_canary_survives_a_lost_worker(worker, colleague, operator):
+def test_late_receipt_counts_for_a_canary_whose_claim_has_expired(worker, colleague, operator):
     worker.send(failure(), failure(id="task-2"))
     start_run(operator, Matching(filters=LetterFilter(status="open")), replace(SINGLE_BATCH, canary=1))
     dispatch_runs(5)
-    worker.claim()
+    (recovery,) = worker.claim()
     pass_time(LEASE, colleague)
 
-    (recovery,) = colleague.claim()
-    colleague.send(acknowledgement(recovery), receipt(recovery["token"]))
+    assert colleague.claim() == []
+    worker.send(acknowledgement(recovery), receipt(recovery["token"]))
 
     assert RecoveryItem.objects.get(is_canary=True).state == "recovered"
 

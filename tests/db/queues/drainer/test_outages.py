@@ -55,7 +55,7 @@ def retry_at_once(configure, tmp_path):
 def test_outage_uses_no_attempt_and_leaves_the_messages_concurrent(options):
     before, after = threading.Barrier(3, cut_all_connections, TIMEOUT), threading.Barrier(3, timeout=TIMEOUT)
 
-    @handles("test.N", concurrency=3, max_attempts=1, **options)
+    @handles("test.N", concurrency=3, max_attempts=2 if options else 1, **options)
     def handler(message):
         execute("SELECT 1")
         (before if message.meta.attempts == 1 else after).wait()
@@ -66,6 +66,25 @@ def test_outage_uses_no_attempt_and_leaves_the_messages_concurrent(options):
 
     assert not DeadLetter.objects.exists()
     assert list(DeliveryLogEntry.objects.values_list("outcome", flat=True)) == ["released"] * 3
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("is_outage", [False, True])
+def test_non_atomic_handler_with_one_attempt_is_not_repeated_after_losing_its_connection(is_outage):
+    calls = []
+
+    @handles("test.N", atomic=False, max_attempts=1)
+    def handler(message):
+        calls.append(connection.connection)  # Recording the start must not keep a connection from the pool.
+        execute("SELECT 1")
+        if is_outage:
+            cut_all_connections()
+        execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    send_numbers(1)
+    drain_to_the_end()
+
+    assert (calls, len(DeadLetter.objects.get().get_warnings())) == ([None], 1)
 
 
 def test_outage_is_recognised_behind_an_async_handlers_own_error():

@@ -1,0 +1,151 @@
+"""Attempts that must not be repeated: those of non-atomic handlers with one attempt, and connectors' recoveries."""
+
+from contextlib import suppress
+from uuid import uuid4
+
+import pytest
+
+from deadletters.common.tokens import format_token
+from deadletters.connectors.receipts import confirm_recovery
+from deadletters.letters.services.transitions import recover
+from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryStatus, RecoveryToken
+from queues import Terminal, handles, send
+from queues.core.sources import INBOX, OUTBOX, Queue
+from queues.db import execute
+from queues.drainer.crash_journal import ClaimJournal, State, open_journal
+from queues.drainer.loop import drain_inline
+from queues.models import InboxMessage, OutboxMessage
+from tests.support.claims import claim_messages
+from tests.support.connectors import configure_memory_connector
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("handlers")]
+
+INTERRUPTIONS = [
+    [State.RUNNING],
+    [State.UNRECORDED],
+    [State.RUNNING, State.RUNNING],
+    [State.RUNNING, State.TIMED_OUT],
+]
+
+
+@pytest.fixture
+def crash(configure, tmp_path):
+    """Return a function that claims all messages and leaves the journal of a crashed drain."""
+    configure(JOURNAL_DIR=tmp_path)
+
+    def leave_journal(source, states):
+        with suppress(SystemExit), open_journal(tmp_path, uuid4()) as directory:
+            rows, lease = claim_messages(Queue(source))
+            journal = ClaimJournal(directory, lease)
+            journal.add_messages(rows)
+            for index, state in enumerate(states):
+                journal.set_state(index, state)
+                if source == INBOX:
+                    lease.record_start(rows[index].message_id)
+            raise SystemExit
+
+    return leave_journal
+
+
+@pytest.fixture
+def connector(settings, monkeypatch):
+    connector = configure_memory_connector(settings)
+    connector.calls = []
+    monkeypatch.setattr(connector, "redeliver", connector.calls.append)
+    return connector
+
+
+def expire_leases():
+    for table in (INBOX, OUTBOX, "wh_streams"):
+        execute(f"UPDATE {table} SET lease_expiry = now() - interval '1 second' WHERE lease_token IS NOT NULL")
+
+
+def count_warned():
+    return sum(
+        bool(letter.get_warnings()) and not letter.next_recovery_at
+        for letter in DeadLetter.objects.filter(recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
+    )
+
+
+@pytest.mark.parametrize("states", INTERRUPTIONS)
+def test_interrupted_handler_gets_a_warning_and_unstarted_messages_run(crash, states):
+    RecoveryPolicy.objects.exclude(cause="").update(is_automatic=True)
+    calls = []
+    handles("test.N", atomic=False, max_attempts=1)(lambda message: calls.append(message.payload))
+    for number in range(4):
+        send("test.N", number)
+
+    crash(INBOX, [*states, State.STARTING])
+    drain_inline(INBOX)
+
+    assert (sorted(calls), count_warned()) == (list(range(len(states), 4)), len(states))
+
+
+@pytest.mark.parametrize("stream", [None, "order"])
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_handler_that_loses_its_lease_runs_once(stream, is_stopped):
+    calls = []
+
+    @handles("test.N", atomic=False)
+    def handler(message):
+        calls.append(message.payload)
+        if len(calls) == 1:
+            if is_stopped:
+                execute("SELECT queues_stop_wh_inbox(%s, queues_never())", [message.id])
+                execute("SELECT queues_run_now_wh_inbox(%s)", [message.id])
+            expire_leases()
+            drain_inline(INBOX)
+
+    for number in range(3):
+        send("test.N", number, stream=stream, max_attempts=1)
+    drain_inline(INBOX)
+
+    assert (calls, count_warned()) == ([0, 1, 2], 1)
+
+
+@pytest.mark.parametrize(("max_attempts", "warned"), [(1, 1), (None, 0)])
+def test_canary_is_judged_by_its_own_limit_and_a_warning_outlasts_later_failures(crash, max_attempts, warned):
+    @handles("test.N", atomic=False)
+    def handler(message):
+        raise Terminal("Declined")
+
+    send("test.N", 1, max_attempts=max_attempts)
+    drain_inline(INBOX)
+    recover(DeadLetter.objects.get().pk, actor="olga")
+    InboxMessage.objects.update(max_attempts=1)
+    crash(INBOX, [State.UNRECORDED])
+    drain_inline(INBOX)
+    assert (count_warned(), InboxMessage.objects.count()) == (warned, 0)
+
+    recover(DeadLetter.objects.get().pk, actor="olga")
+    drain_inline(INBOX)
+    assert (count_warned(), InboxMessage.objects.count()) == (warned, 0)
+
+
+@pytest.mark.parametrize("states", INTERRUPTIONS)
+def test_interrupted_recovery_gets_a_warning_and_unstarted_ones_are_published(crash, connector, states):
+    for number in range(3):
+        recover(connector.add(identity=str(number)).pk, actor="olga")
+
+    crash(OUTBOX, states)
+    drain_inline(OUTBOX)
+
+    assert (len(connector.calls), count_warned()) == (3 - len(states), len(states))
+
+
+@pytest.mark.parametrize("max_attempts", [1, 3])
+@pytest.mark.parametrize("is_receipt_early", [False, True])
+def test_recovery_of_a_lost_drainer_is_not_published_again(connector, is_receipt_early, max_attempts):
+    recover(connector.add().pk, actor="olga")
+    OutboxMessage.objects.update(max_attempts=max_attempts)
+    token = format_token(RecoveryToken.objects.get().secret)
+    claim_messages(Queue(OUTBOX))
+    expire_leases()
+
+    if is_receipt_early:
+        confirm_recovery(token)
+    drain_inline(OUTBOX)
+    assert (connector.calls, count_warned(), OutboxMessage.objects.count()) == ([], not is_receipt_early, 0)
+
+    confirm_recovery(token)
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
