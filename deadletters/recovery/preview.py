@@ -12,7 +12,8 @@ from django.utils.translation import gettext_noop
 
 from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE
 from deadletters.core.sections import load_section
-from deadletters.models import RecoveryRun, RunState
+from deadletters.letters.queries.notes import get_related_notes
+from deadletters.models import ItemState, Note, RecoveryRun, RunState
 from deadletters.operations.queries.workers import get_handled_lanes, get_workers
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
@@ -133,6 +134,11 @@ def build_preview(run_id: UUID) -> Preview:
         scan_limit=queries.MAX_ITEMS if _load(queries.is_truncated, run_id) else None,
         now=now,
     )
+
+
+def load_notes(run: RecoveryRun) -> Sequence[Note] | None:
+    """Return `get_related_notes` for all of a run's waiting letters, or None if the query has failed."""
+    return _load(get_related_notes, run.items.filter(state=ItemState.WAITING).values("dead_letter_id"))
 
 
 def count_expected(run: RecoveryRun) -> int | None:

@@ -31,6 +31,7 @@ from deadletters.filters import Cursor, LetterFilter, SubjectFilter
 from deadletters.letters import services
 from deadletters.letters.queries import counts
 from deadletters.letters.queries.detail import get_notes
+from deadletters.letters.queries.notes import get_related_notes
 from deadletters.models import RecoveryStatus
 from deadletters.reports import subject_detail
 from deadletters.subjects import fields as subject_fields
@@ -198,6 +199,7 @@ def _get_context(
         "recoverable": counts.sum_statuses(_count_permitted(request, permissions.RECOVER, key, by_status)).recoverable,
         "summary": subject_detail.get_summary(subject_type, subject_id),
         "page": page,
+        "related_notes": get_related_notes([row.letter.pk for row in page.rows]),
         "timeline": subject_detail.get_timeline(page.rows),
         "streams": subject_detail.get_streams(page.rows),
         "filters": filters,

@@ -42,7 +42,7 @@ from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Plan
-from deadletters.recovery.preview import build_preview
+from deadletters.recovery.preview import build_preview, load_notes
 from deadletters.recovery.queries import runs
 from queues.masking.text import mask_text
 
@@ -195,6 +195,11 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"
         if risk.key == "warnings":
             yield from (f"    {mask_text(warning)}" for warning in risk.names)
+    notes = load_notes(run)
+    if notes is None:
+        yield "  Warning: The notes could not be loaded."
+    for note in notes or ():
+        yield f"  Note by {note.author}, {note.written_at:%Y-%m-%d}: {mask_text(note.text)}"
     yield f"  Plan: {plan.describe()}"
 
 

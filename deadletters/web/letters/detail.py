@@ -28,6 +28,7 @@ from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, Action, get_buttons
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
+from deadletters.letters.queries.notes import get_related_notes
 from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Occurrence
@@ -176,6 +177,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         **get_notes_context(request, letter),
         "letter": letter,
         "records": records,
+        "related_notes": get_related_notes([letter.pk]),
         "latest": next(iter(records.occurrences), None),
         "headline": headline,
         "is_one_line_error": "\n" not in (letter.error_text or "").strip(),

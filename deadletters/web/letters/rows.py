@@ -20,6 +20,7 @@ from deadletters.core.rights import get_allowed_sources
 from deadletters.filters import LetterFilter
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
+from deadletters.letters.queries.notes import get_related_notes
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow, get_row
 from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
@@ -79,6 +80,9 @@ def _apply_action(request: HttpRequest, letter: DeadLetter, action: Action, row_
     """Call the action's service. Return a message, and whether it is an error."""
     try:
         if action.name == "recover":
+            for note in get_related_notes([letter.pk]):  # A row does not show them.
+                if note.author != request.user.get_username():
+                    return _("Not sent. Open the letter to read a note by %(author)s.") % {"author": note.author}, True
             response = services.recover(dead_letter_id=letter.pk, user=request.user, row_version=row_version)
             return (_("Recovery started."), False) if response.is_sent else (describe_recovery(response), True)
         changed = services.change_letter(

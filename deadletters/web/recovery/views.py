@@ -29,7 +29,7 @@ from deadletters.letters.queries import listing, timeline
 from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, scheduler, services
-from deadletters.recovery.preview import build_preview
+from deadletters.recovery.preview import build_preview, load_notes
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
@@ -247,6 +247,7 @@ def _render_run(
         return render(request, "deadletters/recovery/detail.html", context, status=status)
 
     waiting = context["progress"].waiting
+    context["related_notes"] = load_notes(run)  # Never deferred, because the button is shown at once.
     context["growth"] = dict(request.session.get(GROWTH_KEY, [])).get(str(run.pk))
     context["form"] = form or StartForm(
         initial={"row_version": run.row_version}, letter_count=waiting, sources=run.sources or ()

@@ -1,0 +1,106 @@
+"""Notes are shown wherever an operator decides to recover letters."""
+
+from io import StringIO
+from secrets import token_hex
+
+import pytest
+from django.core.management import call_command
+from django.db import OperationalError
+
+from deadletters.groups import rollup
+from deadletters.models import Note, RecoveryStatus
+from tests.support.factories import create_letter, create_run
+from tests.support.grouping import get_letter_group
+from tests.support.html import HTMX, get_text, select, select_one
+from tests.support.urls import get_url
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
+TARGETS = ["dead_letter", "group", "subject_key"]
+
+
+def create_customer_letter(number=1):
+    """Create a letter. Each number, 1 or 2, has its own customer and group."""
+    letter = create_letter(error=["KeyError: x", "TypeError: y"][number - 1], subjects=[("customer", str(number))])
+    rollup.roll_up()
+    return letter
+
+
+def add_note(letter, target, text="Do not recover."):
+    targets = {
+        "dead_letter": letter,
+        "group": get_letter_group(letter),
+        "subject_key": letter.subjects.get().subject_key,
+    }
+    Note.objects.create(text=text, author="colleague", **{target: targets[target]})
+
+
+def get_notes(response):
+    return [get_text(note) for note in select(response, "#related-notes > ol .text")]
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_note_is_shown_above_the_button(page, target):
+    letter = create_customer_letter()
+    add_note(letter, target)
+    add_note(create_customer_letter(2), target, "Unrelated.")
+    run = create_run([letter])
+    buttons = {
+        letter.get_absolute_url(): get_url("letter_recover", letter.pk),
+        run.get_absolute_url(): get_url("run_start", run.pk),
+        "/subject/?type=customer&id=1": get_url("run_create"),
+    }
+
+    for url, action in buttons.items():
+        response = page.get(url)
+        assert get_notes(response) == ["Do not recover."]
+        assert select_one(response, "#related-notes").find_next("form", action=action)
+
+
+def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
+    monkeypatch.setattr("deadletters.web.recovery.views.MAX_INLINE_PREVIEW", 1)
+    first, *others = [create_customer_letter(1), *(create_customer_letter(2) for _ in range(6))]
+    for target in TARGETS:
+        add_note(first, target, target)
+    for number, letter in enumerate(others):
+        add_note(letter, "dead_letter", "Added in bulk.")
+        add_note(letter, "group", f"Update {number}")
+
+    response = page.get(create_run([first, *others]).get_absolute_url())
+
+    assert get_notes(response) == ["Update 5", "group", "Added in bulk.", "subject_key", "dead_letter"]
+    assert len(select(response, "#related-notes details li")) == 5
+
+
+def test_page_and_command_mask_notes(page):
+    letter, secret, output = create_customer_letter(), token_hex(), StringIO()
+    add_note(letter, "group", f"Wait for password={secret}")
+
+    call_command("dead_letters", "recover", str(letter.pk), "--dry-run", stdout=output, stderr=output)
+
+    for text in (output.getvalue(), *get_notes(page.get(letter.get_absolute_url()))):
+        assert "Wait for" in text
+        assert secret not in text
+
+
+def test_preview_says_when_notes_could_not_be_loaded(page, monkeypatch):
+    def fail(letter_ids):
+        raise OperationalError
+
+    url = create_run([create_customer_letter()]).get_absolute_url()
+    assert not select(page.get(url), "#related-notes")
+    monkeypatch.setattr("deadletters.recovery.preview.get_related_notes", fail)
+
+    assert "could not be loaded" in get_text(select_one(page.get(url), "#related-notes"))
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_row_of_the_list_does_not_recover_past_a_colleagues_note(page, target):
+    letter = create_customer_letter()
+    add_note(letter, target)
+
+    data = {"action": "recover", "row_version": letter.row_version}
+    response = page.post(get_url("letter_row_action", letter.pk), data, headers=HTMX)
+
+    assert "colleague" in get_text(select_one(response, "[role=alert]"))
+    letter.refresh_from_db()
+    assert letter.recovery_status == RecoveryStatus.PENDING
