@@ -71,7 +71,9 @@ def read_task(
     fields = {**payload, **headers} if isinstance(payload, dict) else headers
     name = _as_text(fields.get("task"))
     if payload is None:
-        is_task = is_for_celery and (name or content_type in (JSON_TYPE, *OPAQUE_TYPES))
+        is_task = is_for_celery and (
+            name or ORIGINAL_PROPERTY in properties or content_type in (JSON_TYPE, *OPAQUE_TYPES)
+        )
         if not is_task and not (name and "id" in fields):
             return None
     else:

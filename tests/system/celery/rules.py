@@ -168,6 +168,8 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
     is_pickled = any("python" in str(each["message"]["content_type"]) for each in history.select(0, "received"))
     if is_pickled and history.select(0, "started") and "decoded" not in json.loads(letter.envelope):
         yield "rule 1: the letter has no view of its pickled arguments"
+    if not is_pickled and history.select(0, "started") and ["*", ""] in letter.origin.get("linked_tasks", []):
+        yield "rule 1: the letter's linked tasks could not be read"
 
 
 def check_recovered_message(history: History, round_number: int) -> Iterator[str]:

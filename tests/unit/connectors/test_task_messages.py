@@ -84,6 +84,10 @@ def test_arguments_that_a_page_would_show_differently_are_unchecked(body):
     assert not read(body).is_checked
 
 
+def test_protocol_1_task_with_a_custom_serializer_is_unchecked():
+    assert not read(b"\x80", {}, content_type="application/x-dill", deadletters={}).is_checked
+
+
 def test_other_messages_are_not_tasks():
     assert read({"task": "Buy milk", "id": 1}, {}, is_for_celery=False) is None
     assert read(b"\x08\x01", {}, content_type="application/protobuf") is None
