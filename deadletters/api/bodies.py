@@ -16,6 +16,7 @@ from deadletters.filters.selection import MAX_SELECTED, Letters, Matching
 from deadletters.letters.actions import TRIAGE_ACTIONS
 from deadletters.letters.forms import GroupTriageForm, LetterTriageForm, TriageForm
 from deadletters.letters.services import MAX_NOTE
+from deadletters.recovery.plan import Duplicates
 from deadletters.recovery.services import CONFIRM_ABOVE
 
 CLEARABLE: Mapping[str, Any] = {"required": False, "allow_null": True}
@@ -174,6 +175,9 @@ class PlanOptions(Body):
     deadline_seconds = serializers.IntegerField(required=False, help_text="Time to wait for each outcome.")
     wait_seconds = serializers.IntegerField(
         required=False, help_text="Time to wait for the error to clear, trying one letter at a time. 0 does not wait."
+    )
+    duplicates = serializers.ChoiceField(
+        Duplicates.choices, required=False, help_text="How to send letters that are the same call."
     )
     include_held = serializers.BooleanField(required=False)
     skip_warned = serializers.BooleanField(required=False, help_text="Skip the letters that have warnings.")

@@ -28,6 +28,10 @@ ACTIONS = {
     "recover": (gettext_lazy("Recover"), gettext_lazy("Sent the message back to its queue")),
     "triage": (gettext_lazy("Triage"), gettext_lazy("Changed triage fields")),
     "bulk_triage": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(action)s” to %(scope)s")),
+    "close_duplicate": (
+        gettext_lazy("Close duplicate"),
+        gettext_lazy("Closed the letter, because the same call succeeded in letter %(duplicate_of)s"),
+    ),
     "merge_groups": (gettext_lazy("Merge groups"), gettext_lazy("Merged other groups into this group")),
     "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Restored a merged group")),
     "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),

@@ -20,6 +20,7 @@ from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import Exact
 
 from deadletters.common.text import escape_controls, make_storable
+from deadletters.connectors.calls import add_missing_digests
 from deadletters.errors.error_lines import get_error_line, mask_error_line, mask_other_error_lines
 from deadletters.letters import descriptions
 from deadletters.letters.tasks import describe_task
@@ -161,8 +162,9 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
     unchanged = set(entries)
     built = {entry.pk: entry for entry in build_entries(letter_ids, deadline)}
+    complete = built.keys() - add_missing_digests(built)
     with transaction.atomic():
-        unchanged &= set(entries.filter(pk__in=built).select_for_update(skip_locked=True))
+        unchanged &= set(entries.filter(pk__in=complete).select_for_update(skip_locked=True))
         # An upsert is much faster than the CASE expression of bulk_update().
         LetterSearchEntry.objects.bulk_create(
             [built[letter_id] for letter_id, _reset_at in unchanged],

@@ -107,9 +107,10 @@ class DeadLetter(models.Model):
         origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
             are `label`, `message_format`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
             `route`, `unrecoverable_reason`, `warnings`, `is_read_only` and, for a Celery task, `side`, `sightings`,
-            `linked_tasks` and `is_unchecked`.
+            `call`, `linked_tasks` and `is_unchecked`.
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
+        duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -164,6 +165,7 @@ class DeadLetter(models.Model):
     origin = models.JSONField(null=True, editable=False)
     redelivered_at = models.DateTimeField(null=True, editable=False)
     source_reason = models.TextField(null=True, editable=False)
+    duplicate_of = models.UUIDField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 

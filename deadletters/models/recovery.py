@@ -297,6 +297,9 @@ class RecoveryRun(models.Model):
         """The translated stop reason, or an empty string."""
         return format_reason(StopReason, self.stop_reason, self.stop_params)
 
+    def count_closed_duplicates(self) -> int:
+        return self.items.filter(state=ItemState.SKIPPED, reason=ItemReason.DUPLICATE_CLOSED).count()
+
 
 class ItemState(models.TextChoices):
     """The state of one letter in a run. A late outcome can replace `REDELIVERED` and `TIMED_OUT`."""
@@ -319,6 +322,7 @@ class RecoveryItem(models.Model):
 
     Attributes:
         position: The order in which the items are sent, after the canaries.
+        call_id: The same for identical calls, in any run. It depends on secrets, so it is never shown.
         is_canary: The letter is one of those that the run tries first.
         is_probe: The letter is a canary that was sent to find out whether its error has cleared.
         reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
@@ -330,6 +334,7 @@ class RecoveryItem(models.Model):
     dead_letter_id = models.UUIDField()
     position = models.BigIntegerField()
     stream_id = models.UUIDField(null=True)
+    call_id = models.UUIDField(null=True, editable=False)
     state = models.TextField(choices=ItemState, db_default=ItemState.WAITING)
     is_canary = models.BooleanField(db_default=False)
     is_probe = models.BooleanField(db_default=False)

@@ -66,6 +66,11 @@ class ItemReason(models.TextChoices):
     LOGGED_ERROR = "logged_error", _("the task logged an error and returned, which this run accepts")
     WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")
 
+    # Identical calls.
+    DUPLICATE = "duplicate", _("left open, because the run has not seen the newest identical call succeed")
+    DUPLICATE_CLOSED = "duplicate_closed", _("closed as a duplicate, because the newest identical call succeeded")
+    DUPLICATE_UNKNOWN = "duplicate_unknown", _("an identical call has no known outcome, and may still be running")
+
     # Runs with a JSON Patch.
     PATCH_PATH_MISSING = "patch_path_missing", _("the path of patch operation %(number)s does not exist")
     PATCH_TEST_FAILED = "patch_test_failed", _("the test in patch operation %(number)s failed")

@@ -19,8 +19,8 @@ from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.run_reasons import StopReason
 from deadletters.payloads.patches import Patch
-from deadletters.recovery import patching, probes, store, waits
-from deadletters.recovery.plan import Plan
+from deadletters.recovery import duplicates, patching, probes, store, waits
+from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.snapshot import take_snapshot
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
@@ -107,6 +107,8 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
             store.set_stop_reason(run.pk, StopReason.INVALID_PLAN, error=error_message(error))
             return True
     if run.state == RunState.READY:
+        if plan.duplicates == Duplicates.NEWEST:
+            duplicates.skip_older(run, plan)
         if plan.wait_seconds:
             probes.begin_wait(run, plan)
         else:
@@ -128,6 +130,9 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     store.withdraw_blocked_items(run.pk)
     counts = cache[run.pk] = ItemCounts.load(run, plan)
     ends_canary = counts.ends_canary(run, plan)
+    # This follows the count, so that the run cannot end with a success whose duplicates are still open.
+    if plan.duplicates == Duplicates.NEWEST and (closed := duplicates.close_older(run)) != 0:
+        return bool(closed)
 
     if probes.has_error_returned(run, plan, counts):
         probes.begin_wait(run, plan)
@@ -171,6 +176,9 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     limit = min(counts.get_capacity(run, plan), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1:
         return False
+    if plan.duplicates == Duplicates.SEQUENTIAL and (skipped := store.skip_unconfirmed_calls(run)):
+        counts.waiting -= skipped
+        return True
     send_items = patching.send_items if run.patch else store.send_items
     sent_by_source, skipped = send_items(run, plan, limit)
     sent = sum(sent_by_source.values())

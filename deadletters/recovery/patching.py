@@ -11,7 +11,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, DataError, IntegrityError, transaction
-from django.db.models import F, QuerySet
+from django.db.models import F
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor
@@ -97,10 +97,7 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 
     A stream has one letter in flight at a time. If that letter fails again, its successors have not been edited.
     """
-    first_by_stream: dict[UUID, RecoveryItem] = {}
-    for item in get_sendable_items(run).order_by("-is_canary", "position")[: min(limit, MAX_ITEMS_PER_STEP)]:
-        first_by_stream.setdefault(item.stream_id or item.pk, item)
-    return send_batch(run, plan, [item.pk for item in first_by_stream.values()])
+    return send_batch(run, plan, store.choose_items(run, plan, min(limit, MAX_ITEMS_PER_STEP)))
 
 
 def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:
@@ -125,12 +122,6 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
         if time.monotonic() >= deadline:
             break
     return sent, processed - sent.total()
-
-
-def get_sendable_items(run: RecoveryRun) -> QuerySet[RecoveryItem]:
-    """Return the waiting items whose stream has no letter in flight."""
-    busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
-    return run.items.filter(state=ItemState.WAITING).exclude(stream_id__in=busy_streams)
 
 
 def _lock_letters(letter_ids: Sequence[UUID]) -> dict[UUID, DeadLetter]:

@@ -7,7 +7,9 @@ from dataclasses import asdict, dataclass, fields
 from datetime import datetime
 from typing import Any, Self
 
+from django.db import models
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
 from deadletters.conf import MAX_WAIT_SECONDS, conf
 from deadletters.core.exceptions import field_error
@@ -19,6 +21,14 @@ MAX_RAMP = 1_000.0
 MAX_RATE = 100_000.0
 MAX_IN_FLIGHT = 100_000
 MAX_DEADLINE_SECONDS = 7 * 24 * 3600
+
+
+class Duplicates(models.TextChoices):
+    """How a run sends letters that are the same call."""
+
+    SEQUENTIAL = "sequential", gettext_lazy("Send all, one at a time")
+    CONCURRENT = "concurrent", gettext_lazy("Send all, concurrently")
+    NEWEST = "newest", gettext_lazy("Send only the newest, and close the others once it has succeeded")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,6 +45,7 @@ class Plan:
         stop_share: Minimum failure rate, from 0 to 1, for an automatic stop.
         deadline_seconds: Time after which a sent item without an outcome times out.
         wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.probes`.
+        duplicates: A value of `Duplicates`.
         include_held: Also send letters that an operator has put on hold, or whose recovery logged an error.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
@@ -50,6 +61,7 @@ class Plan:
     stop_share: float = 0.2
     deadline_seconds: int = 3600
     wait_seconds: int = 0
+    duplicates: str = Duplicates.SEQUENTIAL.value
     include_held: bool = False
     skip_warned: bool = False
     accept_logged_errors: bool = False
@@ -71,6 +83,8 @@ class Plan:
         for name in ("include_held", "skip_warned", "accept_logged_errors"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
+        if self.duplicates not in Duplicates.values:
+            raise field_error("duplicates", _("must be one of %(values)s") % {"values": ", ".join(Duplicates.values)})
         if self.starts_at is not None and self.starts_at.tzinfo is None:
             raise field_error("starts_at", _("must include a time zone"))
 
@@ -131,6 +145,10 @@ class Plan:
         else:
             parts.append(_("no automatic stop"))
         parts.append(_("time out after %(duration)s") % {"duration": format_duration(self.deadline_seconds)})
+        if self.duplicates == Duplicates.CONCURRENT:
+            parts.append(_("identical calls concurrently"))
+        elif self.duplicates == Duplicates.NEWEST:
+            parts.append(_("only the newest of identical calls"))
         if self.include_held:
             parts.append(_("including held letters"))
         if self.skip_warned:

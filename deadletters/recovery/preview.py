@@ -17,7 +17,7 @@ from deadletters.models import ItemState, Note, RecoveryRun, RunState
 from deadletters.operations.queries.workers import get_handled_lanes, get_workers
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
-from deadletters.recovery.queries.preview import AgeSummary, TypeCount, Unsendable
+from deadletters.recovery.queries.preview import AgeSummary, IdenticalCalls, TypeCount, Unsendable
 from deadletters.recovery.queries.risks import Affected
 from queues.store.controls import database_now
 
@@ -111,6 +111,7 @@ class Preview:
     breakdowns: Sequence[Breakdown] | None
     ages: AgeSummary | None
     stream_count: int | None
+    identical_calls: IdenticalCalls | None
     unsendable: Unsendable | None
     risks: Sequence[Risk]
     scan_limit: int | None
@@ -118,7 +119,7 @@ class Preview:
 
     @property
     def is_incomplete(self) -> bool:
-        return None in (self.breakdowns, self.ages, self.stream_count, self.unsendable)
+        return None in (self.breakdowns, self.ages, self.stream_count, self.identical_calls, self.unsendable)
 
 
 def build_preview(run_id: UUID) -> Preview:
@@ -129,6 +130,7 @@ def build_preview(run_id: UUID) -> Preview:
         breakdowns=None if type_counts is None else list(_build_breakdowns(type_counts)),
         ages=_load(queries.summarize_ages, run_id, now),
         stream_count=_load(queries.count_streams, run_id),
+        identical_calls=_load(queries.count_identical_calls, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
         risks=list(_find_risks(run_id, type_counts or (), now)),
         scan_limit=queries.MAX_ITEMS if _load(queries.is_truncated, run_id) else None,
@@ -145,6 +147,11 @@ def count_expected(run: RecoveryRun) -> int | None:
     """Return the preview's number of expected errors, or None if the run is not ready or the query has failed."""
     affected = _load(risks.find_expected, run.pk) if run.state == RunState.READY else None
     return affected.count if affected else None
+
+
+def count_identical_calls(run: RecoveryRun) -> IdenticalCalls | None:
+    """Return the preview's identical calls, or None if the run is not ready or the query has failed."""
+    return _load(queries.count_identical_calls, run.pk) if run.state == RunState.READY else None
 
 
 def _load(query: Callable[..., T], *args: Any) -> T | None:

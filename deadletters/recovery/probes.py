@@ -18,6 +18,7 @@ from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_W
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
+from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -190,11 +191,16 @@ def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     plan = replace(plan, deadline_seconds=min(plan.deadline_seconds, int(MAX_INTERVAL.total_seconds())))
     next_probe_at = now + get_interval(now - run.waiting_since)
     _sort_streams(run)
-    candidates = fetch_all("SELECT deadletters_find_probes(%s, %s)", [run.pk, MAX_CANDIDATES])
+    candidates = [pk for (pk,) in fetch_all("SELECT deadletters_find_probes(%s, %s)", [run.pk, MAX_CANDIDATES])]
+    if not store.lock_calls():
+        wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
+        return False
+    sendable = set(store.get_sendable_items(run, plan).filter(pk__in=candidates).values_list("pk", flat=True))
+    candidates = [item_id for item_id in candidates if item_id in sendable]
     if not candidates:  # Every letter is behind one that is not in this run, and may yet be recovered.
         store.update_run(run.pk, next_probe_at=next_probe_at)
         return False
-    for (item_id,) in candidates:
+    for item_id in candidates:
         item = run.items.filter(pk=item_id)
         item.update(is_canary=True, is_probe=True)
         send_batch = patching.send_batch if run.patch else store.send_batch

@@ -45,6 +45,7 @@ class Progress:
     canary: int = 0
     is_waiting_for_canary: bool = False
     stop_message: str = ""
+    closed_duplicates: int = 0
 
     @classmethod
     def for_run(cls, run: RecoveryRun, counts: Mapping[str, int], *, canary: int) -> Self:
@@ -55,6 +56,7 @@ class Progress:
             canary=0 if run.has_passed_canary else canary,
             is_waiting_for_canary=run.is_waiting_for_canary,
             stop_message=run.stop_message,
+            closed_duplicates=run.count_closed_duplicates() if (run.plan or {}).get("duplicates") == "newest" else 0,
         )
 
     @property
@@ -122,6 +124,8 @@ class Progress:
         else:
             numbers = {"count": f"{self.counts.get(ItemState.RECOVERED, 0):,}", "total": f"{self.total:,}"}
             sentences = [_("Finished: %(count)s of %(total)s recovered") % numbers]
+        if self.closed_duplicates:
+            sentences.append(_("%(count)s closed as duplicates") % {"count": f"{self.closed_duplicates:,}"})
         if redelivered := self.counts.get(ItemState.REDELIVERED):
             sentences.append(_("%(count)s redelivered (unconfirmed)") % {"count": f"{redelivered:,}"})
         if self.waiting:

@@ -33,6 +33,7 @@ from deadletters.models import (
     RunKind,
     RunState,
 )
+from deadletters.models.run_reasons import ItemReason
 from deadletters.policies.decisions import Decision, apply_policies, decide
 from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
@@ -264,7 +265,8 @@ def postpone_letters_in_runs(ids: Sequence[UUID], now: datetime) -> list[UUID]:
     is_active = Q(run__state__in=[RunState.RUNNING, RunState.PAUSED]) | Q(
         run__state=RunState.READY, run__kind__in=[RunKind.SCHEDULE, RunKind.BUILD_RETRY]
     )
-    items = RecoveryItem.objects.filter(is_active, dead_letter_id__in=ids, state=ItemState.WAITING)
+    is_pending = Q(state=ItemState.WAITING) | Q(reason=ItemReason.DUPLICATE)
+    items = RecoveryItem.objects.filter(is_active, is_pending, dead_letter_id__in=ids)
     # A run skips a letter that has changed since it joined.
     version = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")).values("row_version")[:1]
     in_runs = set(items.filter(row_version=Subquery(version)).values_list("dead_letter_id", flat=True))

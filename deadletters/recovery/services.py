@@ -30,7 +30,7 @@ from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import probes, snapshot, store
 from deadletters.recovery.dispatcher import dispatch_run
-from deadletters.recovery.plan import Plan
+from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import preview, runs
 from deadletters.recovery.waits import WaitKind, get_wait
 from queues.masking.text import mask_text
@@ -169,6 +169,8 @@ def start(
     actor, run = _lock_unstarted(user, run_id, row_version)
     if run.patch or run.destination:
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
+    if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
+        authorize(user, permissions.TRIAGE, sources=run.sources)
     if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
         raise field_error("wait_seconds", refusal)
     waiting = runs.count_waiting(run_id)

@@ -32,7 +32,7 @@ MAX_WARNINGS = 100
 _INSERT_ITEMS_SQL = f"""
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
-           l.dead_lettered_at, l.queue_position, l.source_table,
+           l.dead_lettered_at, l.queue_position, l.source_table, l.call_id,
            CASE WHEN l.source_table <> ALL (%s::text[]) THEN 'not_permitted'
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERING} THEN 'recovering'
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERED} THEN 'recovered'
@@ -43,7 +43,8 @@ WITH letters AS MATERIALIZED (
            END AS skip_reason
       FROM ({{selection}}) AS selected(id)
      CROSS JOIN LATERAL (
-           SELECT d.*, deadletters_stream_position(d) AS queue_position
+           SELECT d.*, deadletters_stream_position(d) AS queue_position,
+                  deadletters_get_call_id(d, coalesce(nullif(%s, ''), d.destination)) AS call_id
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
      LIMIT %s
 ), numbered AS (
@@ -51,9 +52,9 @@ WITH letters AS MATERIALIZED (
 ), inserted AS (
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
-       state, ended_at, reason, reason_params)
+       call_id, state, ended_at, reason, reason_params)
 SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, run.id, l.dead_letter_id, l.number,
-       l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
+       l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version, l.call_id,
        CASE WHEN l.skip_reason IS NULL THEN 'waiting' ELSE 'skipped' END,
        CASE WHEN l.skip_reason IS NOT NULL THEN now() END, coalesce(l.skip_reason, ''),
        CASE WHEN l.skip_reason IN ('recovering', 'recovered') THEN deadletters_recovered_by(l.dead_letter_id) END
@@ -164,7 +165,7 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
     params = [param for _, query_params in queries for param in query_params]
     count, sources = fetch_all(
         _INSERT_ITEMS_SQL.format(selection=selection),
-        [run.sources, run.destination, ROUTABLE_REASONS, *params, MAX_ITEMS + 1, after, run.pk],
+        [run.sources, run.destination, ROUTABLE_REASONS, *params, run.destination, MAX_ITEMS + 1, after, run.pk],
     )[0]
     if isinstance(scope, Letters):
         count += execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})

@@ -4,14 +4,15 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import F
+from django.db.models import BooleanField, F, QuerySet
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
 from deadletters.connectors import destinations
 from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunKind, RunState
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
-from deadletters.recovery.plan import Plan
+from deadletters.recovery.plan import Duplicates, Plan
 from queues.db import execute, fetch_all, fetch_value
 
 SKIP_BATCH_SIZE = 5_000
@@ -21,7 +22,7 @@ LOCKED_RETRY_SECONDS = 0.2
 _MARK_CANARIES_SQL = """
 WITH waiting AS (
     SELECT item_id, dead_letter_id, position,
-           stream_id IS NULL OR row_number() OVER (PARTITION BY stream_id ORDER BY position) = 1 AS is_first
+           row_number() OVER (PARTITION BY coalesce(stream_id, call_id, item_id) ORDER BY position) = 1 AS is_first
       FROM deadletters_recovery_items WHERE run_id = %s AND state = 'waiting'
 ), ranked AS (
     SELECT i.item_id, row_number() OVER (
@@ -33,6 +34,27 @@ WITH waiting AS (
 UPDATE deadletters_recovery_items SET is_canary = true
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, item_id LIMIT %s))
 """
+
+# The calls of a run that have timed out, or may have been published. A lost probe is replaced instead.
+_UNCONFIRMED_CALLS_SQL = """
+SELECT i.call_id FROM deadletters_recovery_items i
+ WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL AND NOT i.is_probe
+   AND (i.state = 'timed_out' OR i.reason = 'refused' AND EXISTS (
+        SELECT FROM deadletters_recovery_tokens t
+         WHERE t.dead_letter_id = i.dead_letter_id AND t.item_id = i.item_id
+           AND t.sent_at IS NOT NULL AND t.failed_at IS NULL OFFSET 0))
+"""
+
+# The items cover a letter that a patch has changed. The letters cover a recovery without a run, or after its timeout.
+_IS_CALL_FREE_SQL = f"""
+call_id IS NULL OR call_id NOT IN (SELECT unnest(array_remove(ARRAY(
+    SELECT i.call_id FROM deadletters_recovery_items i WHERE i.state = 'sent'
+    UNION ALL
+    {_UNCONFIRMED_CALLS_SQL}
+    UNION ALL
+    SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
+     WHERE l.recovery_status = {RecoveryStatus.RECOVERING}), NULL)))
+"""  # noqa: S608 - built from constants
 
 
 def update_run(run_id: UUID, **fields: Any) -> None:
@@ -52,7 +74,7 @@ def end_run(run_id: UUID, state: RunState) -> None:
 
 
 def mark_canaries(run_id: UUID, count: int) -> None:
-    """Choose the items to send first: the newest of each type and target, but only the first item of a stream."""
+    """Choose the items to send first: the newest of each type and target, but only the first of a stream or call."""
     if count:
         execute(_MARK_CANARIES_SQL, [run_id, count])
 
@@ -63,8 +85,47 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
     Several letters of a stream can be in flight together. They return to their original positions, so the queue
     keeps them in order.
     """
-    waiting = run.items.filter(state=ItemState.WAITING).order_by("-is_canary", "position")
-    return send_batch(run, plan, list(waiting.values_list("pk", flat=True)[:limit]))
+    item_ids = choose_items(run, plan, limit)
+    return send_batch(run, plan, item_ids) if item_ids else ({}, 0)
+
+
+def lock_calls() -> bool:
+    """Keep other runs from finding the same calls free, until the transaction ends. Return False if one is looking."""
+    return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.send_calls'))"))
+
+
+def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
+    """Return the waiting items whose call is not in flight in any run. With a patch, nor may their stream be."""
+    items = run.items.filter(state=ItemState.WAITING)
+    if run.patch:
+        busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
+        items = items.exclude(stream_id__in=busy_streams)
+    if plan.duplicates != Duplicates.CONCURRENT:
+        items = items.filter(RawSQL(_IS_CALL_FREE_SQL, [run.pk], BooleanField()))  # noqa: S611 - a constant
+    return items
+
+
+def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
+    """Return up to `limit` of the next sendable items, of which none has to wait for another."""
+    has_lock = lock_calls()
+    items = get_sendable_items(run, plan).order_by("-is_canary", "position")
+    first_items: dict[UUID, UUID] = {}
+    for item_id, stream_id, call_id in items.values_list("pk", "stream_id", "call_id")[:limit]:
+        if call_id and plan.duplicates != Duplicates.CONCURRENT:
+            if not has_lock:
+                wake_dispatcher_after(LOCKED_RETRY_SECONDS)
+                break
+            first_items.setdefault(call_id, item_id)
+        else:
+            first_items.setdefault(stream_id if run.patch and stream_id else item_id, item_id)
+    return list(first_items.values())
+
+
+def skip_unconfirmed_calls(run: RecoveryRun) -> int:
+    """Skip the items whose call may still be running, and return their number."""
+    call_ids = {call_id for (call_id,) in fetch_all(_UNCONFIRMED_CALLS_SQL, [run.pk])}
+    items = run.items.filter(state=ItemState.WAITING, call_id__in=call_ids)
+    return items.update(state=ItemState.SKIPPED, reason=ItemReason.DUPLICATE_UNKNOWN, ended_at=Now())
 
 
 def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict[str, int], int]:

@@ -14,7 +14,7 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
 from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.operations.queries import messages, pauses
-from deadletters.recovery import patching
+from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.window import ItemCounts
@@ -34,6 +34,7 @@ class WaitKind(models.TextChoices):
     OUTCOMES = "outcomes", _("Waiting for letters in flight: %(count)s without an outcome")
     DELAY = "delay", _("Waiting for letters in flight: %(count)s delayed by the handler")
     PAUSED_QUEUE = "paused_queue", _("Waiting for a paused queue: %(count)s without an outcome")
+    SAME_CALL = "same_call", _("Waiting for an identical call that is being recovered outside this run")
     RATE = "rate", _("Waiting for the rate limit")
 
 
@@ -57,7 +58,7 @@ class Wait:
 
     @property
     def can_end(self) -> bool:
-        return self.kind != WaitKind.RATE
+        return self.kind not in (WaitKind.RATE, WaitKind.SAME_CALL)
 
     def describe(self) -> str:
         """Return a translated sentence, without the times."""
@@ -87,8 +88,11 @@ def get_wait(run: RecoveryRun) -> Wait | None:
     if ends_canary and counts.waiting:
         return get_observation(run, plan)
     can_send = counts.waiting and counts.get_capacity(run, plan) > 0
-    if not can_send or (run.patch and not patching.get_sendable_items(run).exists()):
+    if not can_send:
         return _get_outcome_wait(run, plan, counts, now)
+    if not store.get_sendable_items(run, plan).exists():
+        wait = _get_outcome_wait(run, plan, replace(counts, next_extra_at=None), now)
+        return wait or Wait(kind=WaitKind.SAME_CALL, since=run.started_at or now)
     if plan.rate and run.rate_refilled_at:
         until = run.rate_refilled_at + timedelta(seconds=max(1 - run.rate_tokens, 0) / plan.rate)
         if until > now:

@@ -92,6 +92,7 @@ _BASE_LETTER = Shape(
     dead_lettered_at=Time(),
     first_dead_lettered_at=Time(),
     recovered_at=Time(null=True),
+    duplicate_of=Id(null=True, help_text="If it was given up as a duplicate, the letter whose call succeeded."),
     build=MaskedExcerpt("generation"),
     fingerprint=Text("error_fingerprint", null=True),
     payload_bytes=Integer("envelope_bytes", null=True),

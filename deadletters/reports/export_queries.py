@@ -31,6 +31,7 @@ _EXPORT_FIELDS = (
     "recoveries_total",
     "first_dead_lettered_at",
     "recovered_at",
+    "duplicate_of",
     "generation",
     "error_fingerprint",
     "envelope_bytes",

@@ -6,7 +6,7 @@ from deadletters.filters import DISPOSITIONS, STATUSES
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.letters.descriptions import described
 from deadletters.models import GroupState, ItemState, RunKind, RunState
-from deadletters.recovery.preview import count_expected
+from deadletters.recovery.preview import count_expected, count_identical_calls
 from deadletters.recovery.waits import Wait, WaitKind
 from deadletters.reports.export_letters import LETTER_SUBJECT
 from deadletters.reports.shapes import (
@@ -88,10 +88,16 @@ RUN_WAIT = Shape(
     until=Time(null=True, help_text="When the wait ends at the latest."),
     next_send_at=Time(null=True, help_text="When the next probe or extra letter is sent."),
 )
+IDENTICAL_CALLS = Shape(
+    "IdenticalCalls",
+    letters=Integer(help_text="The letters that are the same call as another. See the plan's `duplicates`."),
+    calls=Integer(help_text="The different calls among them."),
+)
 RUN_STATUS = Shape(
     "RunStatus",
     **RUN.fields,
     waiting_for=Nested(RUN_WAIT, null=True),
+    identical_calls=Nested(IDENTICAL_CALLS, count_identical_calls, null=True),
     expected_errors=Integer(count_expected, null=True, help_text="While it is ready, the letters with `is_expected`."),
 )
 RUN_ITEM = Shape(

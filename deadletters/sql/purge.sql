@@ -99,6 +99,8 @@ BEGIN
     DELETE FROM deadletters_payload_versions p WHERE p.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_recovery_tokens t WHERE t.dead_letter_id = ANY (v_purged);
     DELETE FROM deadletters_occurrences e WHERE e.dead_letter_id = ANY (v_purged);
+    -- Items outlive their letters, but a hash of the arguments must not.
+    UPDATE deadletters_recovery_items i SET call_id = NULL WHERE i.dead_letter_id = ANY (v_purged) AND i.call_id IS NOT NULL;
     DELETE FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_purged);
 
     -- If two transactions purge a subject's last letters, the lock makes the second see that none is left.

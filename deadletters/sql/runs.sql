@@ -17,6 +17,31 @@ BEGIN
        AND i.state IN ('sent', 'timed_out', 'redelivered');
 END $$;
 
+-- Returns a hash of a letter's edited payload, or NULL if the original has been restored.
+CREATE FUNCTION deadletters_hash_edit(p_letter uuid) RETURNS bytea LANGUAGE sql STABLE AS $$
+    SELECT sha256(coalesce(edit.envelope_raw, convert_to(edit.envelope::text, 'UTF8')))
+      FROM (SELECT * FROM deadletters_payload_versions WHERE dead_letter_id = p_letter ORDER BY version DESC LIMIT 1) edit
+      JOIN deadletters_payload_versions original ON original.dead_letter_id = p_letter AND original.version = 1
+     WHERE edit.message_id <> original.message_id
+$$;
+
+-- Returns the value that letters share if they would make the same call at p_destination. See connectors/calls.py.
+-- It is NULL unless the letter is a task of Celery or django.tasks, and for a letter of a stream, which has its own order.
+CREATE FUNCTION deadletters_get_call_id(p_letter wh_dead_letters, p_destination text) RETURNS uuid
+LANGUAGE sql STABLE AS $$
+    SELECT md5(CASE
+           WHEN p_letter.stream_id IS NOT NULL THEN NULL
+           WHEN p_letter.origin ? 'call' THEN ROW(
+                p_letter.source_table, p_destination, p_letter.origin ->> 'call',
+                -- Such a task does not continue its workflow again.
+                p_letter.origin ? 'linked_tasks' AND p_letter.metadata -> 'headers' ? 'deadletters-workflow-sent',
+                CASE WHEN p_letter.edited_version IS NOT NULL THEN deadletters_hash_edit(p_letter.dead_letter_id) END)::text
+           WHEN p_letter.source_table = 'wh_inbox' AND p_letter.metadata -> 'headers' ? 'task-backend' THEN
+                ROW(p_letter.message_type, p_letter.metadata #> '{headers,task-queue}', sha256(p_letter.envelope_raw))::text
+                || nullif(deadletters_json_start(p_letter.envelope -> 'event_data', 2147483647), '')
+           END)::uuid
+$$;
+
 -- Returns the reason parameters for a letter that someone else has recovered: {"user": name}.
 CREATE FUNCTION deadletters_recovered_by(p_letter uuid) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT jsonb_build_object('user', o.recovery_actor) FROM deadletters_occurrences o

@@ -15,3 +15,13 @@ CREATE TRIGGER deadletters_set_given_up_at BEFORE UPDATE OF recovery_status ON w
     FOR EACH ROW WHEN (NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}}
                        AND OLD.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}})
     EXECUTE FUNCTION deadletters_set_given_up_at();
+
+-- A letter that is reopened is no longer closed as a duplicate, even if it is given up again.
+CREATE FUNCTION deadletters_clear_duplicate_of() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.duplicate_of := NULL;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER deadletters_clear_duplicate_of BEFORE UPDATE OF recovery_status ON wh_dead_letters
+    FOR EACH ROW WHEN (NEW.duplicate_of IS NOT NULL AND NEW.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}})
+    EXECUTE FUNCTION deadletters_clear_duplicate_of();

@@ -13,7 +13,8 @@ from deadletters.connectors import destinations
 from deadletters.connectors.remote import claims
 from deadletters.connectors.task_counts import add_counts
 from deadletters.letters.services import retention
-from deadletters.models import DeadLetter, ItemState, RecoveryStatus, TaskCount, TaskDelivery
+from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, TaskCount, TaskDelivery
+from deadletters.recovery import duplicates
 from queues import NewMessage, send_many
 from queues.core.sources import INBOX, Queue
 from queues.store.claims import admit_streams
@@ -87,6 +88,27 @@ def add_large_remote_recoveries():
     DeadLetter.objects.update(envelope_bytes=claims.MAX_CLAIM_BYTES // (TAKEN + 1))
 
 
+def add_duplicates():
+    add_letters()
+    run = create_run()
+    for position, letter in enumerate(DeadLetter.objects.all()):
+        run.items.create(
+            item_id=uuid4(),
+            dead_letter_id=letter.pk,
+            position=position,
+            cycle=letter.cycle,
+            row_version=letter.row_version,
+            call_id=run.pk if position <= TAKEN else uuid4(),
+            state=ItemState.SKIPPED if position else ItemState.RECOVERED,
+            reason="duplicate" if position else "",
+        )
+
+
+def close_duplicates():
+    for run in RecoveryRun.objects.all():
+        duplicates.close_older(run)
+
+
 def add_deliveries():
     TaskDelivery.objects.bulk_create(TaskDelivery(key=uuid4(), source=str(n // TAKEN)) for n in range(WAITING))
 
@@ -129,6 +151,7 @@ CASES = {
     "arrivals": (add_arrivals, call(f"queues_admit_arrivals('wh_inbox', {TAKEN})"), ["wh_arrivals"]),
     "checks": (add_deliveries, lambda: TaskDelivery.objects.filter(source="0").set_missed_checks(1), [DELIVERIES]),
     "destinations": (add_unrouted_letters, refresh_destinations, [LETTERS]),
+    "duplicates": (add_duplicates, close_duplicates, [LETTERS, ITEMS]),
     "due": (add_letters, call(f"deadletters_due_letters({TAKEN})"), [LETTERS]),
     "retention_bytes": (add_expired_letters, lambda: next(retention.delete_expired(seconds=60), None), [LETTERS]),
     "overdue": (add_sent_items, call(f"deadletters_end_overdue_items({TAKEN})"), [LETTERS, ITEMS]),

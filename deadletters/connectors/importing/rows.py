@@ -19,6 +19,7 @@ from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.base import Connector, ImportedMessage
+from deadletters.connectors.calls import compute_digest
 from deadletters.connectors.importing.matching import (
     MAX_TYPE_LENGTH,
     NAMESPACE,
@@ -134,6 +135,7 @@ class RowBuilder:
             "message_format": message.message_format or self.connector.message_format,
             "identity": arrival.identity,
             "digest": arrival.digest,
+            "call": arrival.task and compute_digest(arrival.task, message.body, headers),
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
             "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in warnings],

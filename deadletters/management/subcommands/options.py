@@ -6,7 +6,7 @@ from uuid import UUID
 
 from deadletters.filters import LetterFilter, ListFilter
 from deadletters.management.subcommands.base import UsageError, parse_non_empty
-from deadletters.recovery.plan import Plan
+from deadletters.recovery.plan import Duplicates, Plan
 
 FilterT = TypeVar("FilterT", bound=ListFilter)
 
@@ -19,6 +19,7 @@ _PLAN_OPTIONS = (
     "stop_share",
     "deadline_seconds",
     "wait_seconds",
+    "duplicates",
     "include_held",
     "skip_warned",
     "accept_logged_errors",
@@ -123,6 +124,11 @@ def add_plan_options(parser: ArgumentParser) -> None:
         "--wait-seconds",
         type=int,
         help="time to wait for the error to clear, with one probe at a time (default: 0)",
+    )
+    group.add_argument(
+        "--duplicates",
+        choices=Duplicates.values,
+        help="send identical calls one at a time (default), concurrently, or only the newest and close the others",
     )
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")

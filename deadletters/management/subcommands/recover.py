@@ -41,7 +41,7 @@ from deadletters.models import DeadLetter, RecoveryRun, RunState
 from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, services
-from deadletters.recovery.plan import Plan
+from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.preview import build_preview, load_notes
 from deadletters.recovery.queries import runs
 from queues.masking.text import mask_text
@@ -190,6 +190,8 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
         yield "  Age: " + ", ".join(f"{count:,} {label}" for label, count in preview.ages.buckets if count)
     if preview.stream_count:
         yield f"  Streams: {preview.stream_count:,}, each recovered in order"
+    if preview.identical_calls and preview.identical_calls.letters:
+        yield f"  {preview.identical_calls.describe()}. {Duplicates(plan.duplicates).label} (see --duplicates)."
     for risk in preview.risks:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"

@@ -51,7 +51,8 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
             break
     write_run(context, run_id)
     totals = runs.count_items(run_id)
-    return SUCCESS if totals["recovered"] == sum(totals.values()) > 0 else FAILURE
+    settled = totals["recovered"] + runs.get_run(run_id).count_closed_duplicates()
+    return SUCCESS if settled == sum(totals.values()) > 0 else FAILURE
 
 
 def wait_for_letter(context: Context, letter_id: UUID) -> int:

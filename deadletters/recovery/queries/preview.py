@@ -51,6 +51,20 @@ class Unsendable:
     held: int
 
 
+@dataclass(frozen=True)
+class IdenticalCalls:
+    """The number of letters that are the same call as another, and the number of different calls among them."""
+
+    letters: int
+    calls: int
+
+    def describe(self) -> str:
+        numbers = {"letters": f"{self.letters:,}", "calls": f"{self.calls:,}"}
+        if self.calls == 1:
+            return _("%(letters)s letters are the same call") % numbers
+        return _("%(letters)s letters are the same call as another: %(calls)s different calls") % numbers
+
+
 def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[tuple[Any, ...]]:
     """Run a query that reads from the `items` CTE, and return its rows."""
     return fetch_all(ITEMS_CTE + sql, {"run": run_id, "max_items": MAX_ITEMS, **params})
@@ -95,6 +109,17 @@ def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
 def count_streams(run_id: UUID) -> int:
     """Count the streams that the letters belong to."""
     return int(query_items("SELECT count(DISTINCT stream_id) FROM items", run_id)[0][0])
+
+
+def count_identical_calls(run_id: UUID) -> IdenticalCalls:
+    """Count the letters that share their call with another, in the whole run."""
+    sql = """
+        SELECT coalesce(sum(letters), 0)::integer, count(*)
+          FROM (SELECT count(*) AS letters FROM deadletters_recovery_items
+                 WHERE run_id = %s AND state = 'waiting' AND call_id IS NOT NULL
+                 GROUP BY call_id HAVING count(*) > 1) calls
+    """
+    return IdenticalCalls(*fetch_all(sql, [run_id])[0])
 
 
 def count_unsendable(run_id: UUID) -> Unsendable:

@@ -11,7 +11,7 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import plan, probes
-from deadletters.recovery.plan import Plan
+from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.progress import format_duration
 from deadletters.web.common.forms import VersionedActionForm
 
@@ -42,6 +42,13 @@ class StartForm(VersionedActionForm):
 
     preset = forms.ChoiceField(
         label=_("Pace"), choices=PRESET_LABELS, initial="standard", required=False, widget=forms.RadioSelect
+    )
+    duplicates = forms.ChoiceField(
+        label=_("Identical calls"),
+        choices=Duplicates,
+        initial=Duplicates.SEQUENTIAL,
+        required=False,
+        widget=forms.RadioSelect,
     )
     include_held = forms.BooleanField(label=_("Include held letters"), required=False)
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
@@ -146,6 +153,7 @@ class StartForm(VersionedActionForm):
             overrides["stop_share"] = overrides.pop("stop_percent") / 100
         if "deadline_minutes" in overrides:
             overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
+        overrides["duplicates"] = self.cleaned_data["duplicates"] or Duplicates.SEQUENTIAL.value
         preset = (PRESETS | {"wait": Plan.for_waiting()})[self.cleaned_data["preset"] or "standard"]
         choices = {name: self.cleaned_data[name] for name in ("include_held", "skip_warned", "accept_logged_errors")}
         return replace(preset, **choices, **overrides)

@@ -297,6 +297,7 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         "audit_query": f"run={run.pk}",
         "commands": cli_hints.for_run(request, run),
         "can_recover": get_allowed_sources(request.user, permissions.RECOVER).covers(run.sources),
+        "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(run.sources),
         "can_edit": get_allowed_sources(request.user, permissions.EDIT_PAYLOAD).covers(run.sources),
     }
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:

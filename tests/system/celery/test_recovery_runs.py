@@ -46,8 +46,8 @@ def test_six_letters_are_recovered_by_a_run_with_canaries_in_a_project_with_sent
 def test_run_continues_past_the_tasks_of_a_killed_worker_and_shows_that_it_waits_for_them(deploy):
     deployment, user = deploy(Setup("prefork"), CELERY_WORKER_PREFETCH_MULTIPLIER=1), create_user("lea", "Leads")
     deployment.wait_until_ready()
-    for _ in range(100):
-        deployment.call("send_task", "fail", str(uuid4()), {})
+    for number in range(100):
+        deployment.call("send_task", "fail", str(uuid4()), {"args": [number]})
     eventually(lambda: DeadLetter.objects.count() == 100, "the failures are imported")
     deployment.fix()
     run_id = start_run(user, Matching(filters=LetterFilter(type="fail")), Plan())
@@ -85,3 +85,35 @@ def test_run_continues_past_the_tasks_of_a_killed_worker_and_shows_that_it_waits
     others = DeadLetter.objects.exclude(pk__in=held).exclude(source_reason="worker_died")
     assert sorted(finished) == sorted(str(letter.source_id) for letter in others)
     assert {letter.pk for letter in held} == set(wait.letter_ids)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "setup",
+    [
+        Setup("prefork", instrumentation="sentry", reporting="http"),
+        pytest.param(Setup("prefork", instrumentation="otel"), marks=pytest.mark.exhaustive),
+    ],
+    ids=str,
+)
+def test_identical_calls_do_not_overlap(deploy, setup):
+    deployment = deploy(setup)
+    deployment.wait_until_ready()
+    for _ in range(4):
+        deployment.call("send_task", "fail", str(uuid4()), {"args": [42]})
+    eventually(lambda: DeadLetter.objects.count() == 4, "the failures are imported")
+    deployment.fix()
+    run_id = start_run(create_user("lea", "Leads"), Matching(filters=LetterFilter(type="fail")), Plan())
+
+    def advance():
+        dispatch_runs(5)
+        if not setup.is_remote:
+            deployment.call("publish_recoveries")
+        return item_counts(run_id)
+
+    with deployment.pause_tasks():
+        assert advance() == {"sent": 1, "waiting": 3}
+    eventually(lambda: advance() == {"recovered": 4}, "the letters are recovered")
+
+    events = [record["event"] for record in deployment.ledger.read() if record["event"] in ("started", "finished")]
+    assert events[4:] == ["started", "finished"] * 4

@@ -1,0 +1,110 @@
+"""Compute the digest that identical calls of a Celery task share. See `recovery.duplicates` for its use.
+
+The digest covers unmasked values, so it would confirm a guessed secret. Never show or export it.
+"""
+
+import json
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from hashlib import sha256
+from typing import Any
+from uuid import UUID
+
+from django.db import transaction
+
+from deadletters.client.messages import ARGUMENT_HEADERS, CELERY_FORMAT
+from deadletters.common import typed_json
+from deadletters.connectors.task_messages import TaskMessage, read_task
+from deadletters.models import DeadLetter
+from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
+
+# Any other header belongs to the application, and may change what the task does.
+_IGNORED_HEADERS = (
+    (PROTOCOL_HEADERS - {"stamps"})
+    | {*ARGUMENT_HEADERS, "compression", "redelivered", "x-death", "x-delivery-count", "x-acquired-count"}
+    | {"periodic_task_name", "celery_beat_task"}
+    | {"traceparent", "tracestate", "baggage", "b3", "uber-trace-id", "newrelic", "x-amzn-trace-id"}
+    | {"elastic-apm-traceparent", "x-cloud-trace-context", "correlation_id", "__django_structlog__"}
+)
+_IGNORED_PREFIXES = (
+    *("deadletters-", "redbeat", "x-first-death-", "x-last-death-"),
+    *("sentry-", "x-datadog-", "dd-pathway-", "x-b3-", "ot-tracer-"),
+)
+_IGNORED_OPTIONS = {"task_id", "root_id", "parent_id", "group_id", "group_index", "reply_to", "eta", "expires"}
+
+
+def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -> str | None:
+    """Return the digest of a task's name, arguments, workflow and application headers.
+
+    A member of a chord has none, because its chord waits for that very task. A body that cannot be read, such as a
+    pickle, is compared byte by byte.
+    """
+    if "chord" in task.workflow or (not task.is_checked and headers.get("group")):
+        return None
+    try:
+        call = [task.args, task.kwargs] if task.is_checked else sha256(body).hexdigest()
+        workflow = {key: _remove_ids(signatures) for key, signatures in task.workflow.items()}
+        parts = [task.name, call, workflow, typed_json.encode(_get_application_headers(headers))]
+        return sha256(json.dumps(parts, sort_keys=True, default=repr).encode()).hexdigest()[:32]
+    except (RecursionError, TypeError, ValueError):  # For example, MessagePack keys that cannot be sorted.
+        return None
+
+
+def _get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
+    kept = {
+        name: value
+        for name, value in headers.items()
+        if str(name).lower() not in _IGNORED_HEADERS and not str(name).lower().startswith(_IGNORED_PREFIXES)
+    }
+    if isinstance(kept.get("headers"), Mapping):  # Sentry and Datadog repeat their headers here.
+        kept["headers"] = _get_application_headers(kept["headers"])
+    return {name: value for name, value in kept.items() if value or name not in ("headers", "stamps")}
+
+
+def _remove_ids(signature: Any, *, is_in_later_chord: bool = False) -> Any:
+    """Return a signature, or a list of them, without the options that differ each time that a workflow is sent."""
+    if isinstance(signature, list):
+        return [_remove_ids(item, is_in_later_chord=is_in_later_chord) for item in signature]
+    if not isinstance(signature, dict) or not isinstance(signature.get("options"), dict):
+        return signature
+    if (
+        signature["options"].get("chord") and not is_in_later_chord
+    ):  # The chain is a member of a chord that has started.
+        return signature
+    options = {name: value for name, value in signature["options"].items() if name not in _IGNORED_OPTIONS}
+    for name in options.keys() & {"link", "link_error", "chord"}:
+        options[name] = _remove_ids(options[name], is_in_later_chord=is_in_later_chord)
+    if isinstance(options.get("headers"), dict):
+        options["headers"] = _get_application_headers(options["headers"])
+    kwargs, kind = signature.get("kwargs"), signature.get("subtask_type")
+    if kind and isinstance(kwargs, dict):  # The arguments of a chain, group or chord are its tasks.
+        kwargs = {
+            name: _remove_ids(value, is_in_later_chord=is_in_later_chord or name == "header")
+            for name, value in kwargs.items()
+        }
+    return {**signature, "options": options, "kwargs": kwargs}
+
+
+def add_missing_digests(letter_ids: Collection[UUID]) -> set[UUID]:
+    """Give a digest to those of the letters that an earlier release has stored. Return the ones that were locked."""
+    letters = DeadLetter.objects.filter(origin__message_format=CELERY_FORMAT).exclude(origin__has_key="call")
+    locked = set()
+    for letter_id in letters.unrecovered().filter(pk__in=letter_ids).values_list("pk", flat=True):
+        row = DeadLetter.objects.filter(pk=letter_id)
+        with transaction.atomic():
+            columns = ("origin", "metadata", "envelope_raw", "edited_version")
+            if not (letter := row.only(*columns).select_for_update(skip_locked=True).first()):
+                locked.add(letter_id)
+                continue
+            original = letter.payloads.filter(version=1).first() if letter.edited_version else letter
+            if original is None or original.envelope_raw is None:
+                continue
+            body, digest = bytes(original.envelope_raw), None
+            with suppress(AttributeError, LookupError, RecursionError, TypeError, ValueError):  # Damaged metadata.
+                metadata = json.loads(letter.metadata)
+                headers, properties = (typed_json.decode(metadata[key]) for key in ("headers", "properties"))
+                task = read_task(body, headers, properties, is_for_celery=True)
+                digest = compute_digest(task, body, headers) if task else None
+            if digest:
+                row.update(origin={**(letter.origin or {}), "call": digest})
+    return locked

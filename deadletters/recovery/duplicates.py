@@ -1,0 +1,96 @@
+"""Send only the newest of a run's identical calls, and close the others once it has succeeded.
+
+Identical calls have the same `RecoveryItem.call_id`. The older ones are skipped when the run starts, so they stay open
+whatever else becomes of the newest or of the run. The caller of each function has locked the run.
+"""
+
+from collections import defaultdict
+from uuid import UUID
+
+from django.db.models import F
+
+from deadletters.audit import log
+from deadletters.core.timeouts import statement_timeout
+from deadletters.letters.actions import ACTIONS
+from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
+from deadletters.models.run_reasons import ItemReason
+from deadletters.recovery import store
+from deadletters.recovery.plan import Plan
+from queues.db import execute, fetch_all
+
+BATCH_SIZE = 1_000
+LOCK_TIMEOUT_SECONDS = 2
+
+_REJECTION_SQL = """
+LATERAL deadletters_get_rejection(
+        i.dead_letter_id, i.cycle, i.row_version, %(include_held)s, %(confirmed_at)s, 'manual', NULL, now()) r
+"""
+
+# A letter that would be rejected cannot stand for the others.
+_SKIP_OLDER_SQL = f"""
+WITH ranked AS (
+    SELECT i.item_id, row_number() OVER (
+           PARTITION BY i.call_id
+           ORDER BY r.rejection NULLS FIRST, l.first_dead_lettered_at DESC, i.position DESC) AS rank
+      FROM deadletters_recovery_items i
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
+     CROSS JOIN {_REJECTION_SQL}
+     WHERE i.run_id = %(run)s AND i.state = 'waiting' AND i.call_id IS NOT NULL
+)
+UPDATE deadletters_recovery_items SET state = 'skipped', reason = 'duplicate', ended_at = now()
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked WHERE rank > 1))
+"""  # noqa: S608 - built from constants
+
+_SUPERSEDED_SQL = """
+SELECT item_id, dead_letter_id, newest::uuid
+  FROM (SELECT item_id, dead_letter_id, state,
+               max(dead_letter_id::text) FILTER (WHERE state = 'recovered') OVER (PARTITION BY call_id) AS newest
+          FROM deadletters_recovery_items
+         WHERE run_id = %s AND call_id IS NOT NULL
+           AND (state = 'recovered' OR state = 'skipped' AND reason = 'duplicate')) i
+ WHERE state = 'skipped' AND newest IS NOT NULL LIMIT %s
+"""
+
+_DECIDE_SQL = f"""
+UPDATE deadletters_recovery_items i
+   SET reason = coalesce((
+       SELECT CASE WHEN l.recovery_status = {RecoveryStatus.HELD} OR r.rejection = 'held' THEN 'held'
+                   WHEN r.rejection IS NOT NULL THEN 'changed' ELSE 'duplicate_closed' END
+         FROM wh_dead_letters l, {_REJECTION_SQL} WHERE l.dead_letter_id = i.dead_letter_id), 'gone')
+ WHERE i.item_id = ANY (%(items)s)
+RETURNING i.dead_letter_id, i.reason
+"""  # noqa: S608 - built from constants
+
+
+def skip_older(run: RecoveryRun, plan: Plan) -> None:
+    """Leave one item of each call waiting."""
+    execute(_SKIP_OLDER_SQL, {"run": run.pk, "include_held": plan.include_held, "confirmed_at": run.confirmed_at})
+
+
+def close_older(run: RecoveryRun) -> int | None:
+    """Give up a batch of the letters whose call has succeeded, except those that are held or have changed.
+
+    Returns the size of the batch, or None if the run has to try again.
+    """
+    if not (rows := fetch_all(_SUPERSEDED_SQL, [run.pk, BATCH_SIZE])):
+        return 0
+    item_ids = [item_id for item_id, _, _ in rows]
+    newest_ids = {letter_id: newest_id for _, letter_id, newest_id in rows}
+    if not store.lock_groups(item_ids):
+        return None
+    with statement_timeout(LOCK_TIMEOUT_SECONDS):
+        list(DeadLetter.objects.filter(pk__in=newest_ids).locked().values_list("pk"))
+
+    closed: defaultdict[UUID, list[UUID]] = defaultdict(list)
+    entries = []
+    params = {"items": item_ids, "include_held": False, "confirmed_at": run.confirmed_at}
+    for letter_id, reason in fetch_all(_DECIDE_SQL, params):
+        if reason == ItemReason.DUPLICATE_CLOSED:
+            newest_id = newest_ids[letter_id]
+            closed[newest_id].append(letter_id)
+            entries.append({"dead_letter_id": letter_id, "after": {"duplicate_of": str(newest_id)}})
+    values = {**ACTIONS["give_up"].values, "next_recovery_at": None, "row_version": F("row_version") + 1}
+    for newest_id, letter_ids in closed.items():
+        DeadLetter.objects.filter(pk__in=letter_ids).update(**values, duplicate_of=newest_id)
+    log.record_many(entries, actor=log.Actor(name=run.actor, id=run.actor_id), action="close_duplicate")
+    return len(rows)

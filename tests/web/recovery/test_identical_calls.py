@@ -1,0 +1,345 @@
+"""Runs whose letters are the same call."""
+
+import json
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.contrib.auth.models import Permission
+from django.core.exceptions import PermissionDenied, ValidationError
+from django.db.models import F
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from deadletters.audit.log import Actor
+from deadletters.filters import LetterFilter
+from deadletters.filters.selection import Letters, Matching
+from deadletters.letters import search
+from deadletters.letters import services as letter_services
+from deadletters.letters.actions import ACTIONS
+from deadletters.letters.services.edit import save_version
+from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryStatus, RunState
+from deadletters.payloads.patches import Patch
+from deadletters.recovery import scheduler, services, timeouts
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.plan import Plan
+from deadletters.recovery.queries.preview import count_identical_calls
+from deadletters.recovery.queries.runs import get_run
+from deadletters.recovery.waits import get_wait
+from queues import NewMessage, send_many
+from queues.conf import conf
+from queues.core.payloads import encode_bytes
+from queues.db import execute
+from tests.support import shell
+from tests.support.api import APIClient
+from tests.support.factories import create_user
+from tests.support.html import get_form_data, select
+from tests.support.locking import open_connection
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
+from tests.support.runs import item_counts, start_run
+from tests.support.urls import get_url
+
+LETTERS = Matching(filters=LetterFilter(type="sync"))
+NEWEST = Plan(duplicates="newest")
+OPEN, HELD = RecoveryStatus.PENDING, RecoveryStatus.HELD
+RECOVERED, GIVEN_UP = RecoveryStatus.RECOVERED, RecoveryStatus.PERMANENTLY_FAILED
+
+
+@pytest.fixture
+def worker(db):
+    return RemoteWorker()
+
+
+def task(task_id, args=(42,), kwargs=None, workflow=None, headers=None, **fields):
+    return {
+        "id": task_id,
+        "type": "sync",
+        "message_format": "celery",
+        "body": json.dumps([args, kwargs or {}, workflow or {}]),
+        "headers": {"task": "sync", "id": task_id, "root_id": task_id, **(headers or {})},
+        "properties": {"content_type": "application/json"},
+        **fields,
+    }
+
+
+def signature(*args, **options):
+    return {"task": "notify", "args": args, "kwargs": {}, "options": {"task_id": str(uuid4()), **options}}
+
+
+def add(worker, task_ids, **fields):
+    return [worker.fail(**task(task_id, **fields)) for task_id in task_ids]
+
+
+def publish(worker):
+    dispatch_runs(5)
+    recoveries = worker.claim()
+    for recovery in recoveries:
+        worker.send(acknowledgement(recovery))
+    return recoveries
+
+
+def finish(worker, failing=""):
+    """Run every recovery, and return the IDs of the tasks that were in flight together."""
+    rounds = []
+    while recoveries := publish(worker):
+        rounds.append("".join(sorted(recovery["id"] for recovery in recoveries)))
+        for recovery in recoveries:
+            task_id, token = recovery["id"], recovery["token"]
+            worker.send(failure(**task(task_id), token=token) if task_id in failing else receipt(token))
+    return rounds
+
+
+def get_statuses():
+    return list(DeadLetter.objects.order_by("origin__identity").values_list("recovery_status", flat=True))
+
+
+def triage(letter, action):
+    DeadLetter.objects.filter(pk=letter.pk).update(**ACTIONS[action].values, row_version=F("row_version") + 1)
+
+
+def count_identical(user):
+    return count_identical_calls(services.prepare(user=user, scope=LETTERS)).letters
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_same"),
+    [
+        ({"kwargs": {"a": 1, "b": 2}}, {"kwargs": {"b": 2, "a": 1}}, True),
+        ({}, {"headers": {"retries": 3, "periodic_task_name": "a", "group": "g", "stamps": {}}}, True),
+        ({}, {"headers": {"traceparent": "1", "x-datadog-trace-id": "2", "headers": {"sentry-trace": "3"}}}, True),
+        ({"workflow": {"chain": [signature(reply_to="a")]}}, {"workflow": {"chain": [signature()]}}, True),
+        ({}, {"args": ["42"]}, False),
+        ({}, {"destination": "other"}, False),
+        ({"kwargs": {"password": "a"}}, {"kwargs": {"password": "b"}}, False),
+        ({"kwargs": {"task_id": "a"}}, {"kwargs": {"task_id": "b"}}, False),
+        ({"headers": {"tenant": "a"}}, {"headers": {"tenant": "b"}}, False),
+        ({"workflow": {"chain": [signature(1)]}}, {"workflow": {"chain": [signature(2)]}}, False),
+        ({"workflow": {"chord": signature()}}, {"workflow": {"chord": signature()}}, False),
+        (*({"workflow": {"chain": [signature(chord=signature())]}} for _ in range(2)), False),
+        ({"body": "opaque"}, {"body": "opaque"}, True),
+        ({"body": "opaque"}, {"body": "other"}, False),
+    ],
+)
+def test_which_letters_are_the_same_call(worker, operator, first, second, is_same):
+    add(worker, "a", **first), add(worker, "b", **second)
+
+    assert count_identical(operator) == 2 * is_same
+
+
+def test_letters_of_two_sources_are_different_calls(worker, operator):
+    add(worker, "a"), add(RemoteWorker("shipping"), "b")
+
+    assert count_identical(operator) == 0
+
+
+@pytest.mark.parametrize(("headers", "count"), [({"task-backend": "default"}, 2), ({}, 0)])
+def test_only_the_tasks_among_inbox_messages_are_calls(operator, headers, count):
+    send_many([NewMessage(type="sync", payload={"args": [n], "kwargs": {}}, headers=headers) for n in (1, 1, 2)])
+    execute("SELECT move_to_dead_letters(gen_random_uuid(), 'wh_inbox', message_id, 2, 'x', NULL, '1') FROM wh_inbox")
+
+    assert count_identical(operator) == count
+
+
+def test_indexing_recognizes_an_old_letter_by_its_original_and_an_edit_makes_another_call(worker, operator):
+    letter, *_ = add(worker, "abc")
+    payload = encode_bytes(b"[[43], {}, {}]", limits=conf().payload_limits())
+    save_version(letter.pk, Actor(name="lea"), "", letter.row_version, payload=payload)
+    execute("UPDATE wh_dead_letters SET origin = origin - 'call' WHERE origin ->> 'identity' <> 'c'")
+    assert count_identical(operator) == 0
+
+    search.update_index()
+    assert count_identical(operator) == 2
+
+    save_version(letter.pk, Actor(name="lea"), "", letter.row_version + 1, restore=1)
+    assert count_identical(operator) == 3
+
+
+@pytest.mark.parametrize(
+    ("plan", "rounds"),
+    [
+        (Plan(), ["axz", "by", "c"]),
+        (Plan(canary=0), ["axz", "by", "c"]),
+        (Plan(canary=0, duplicates="concurrent"), ["abcxyz"]),
+        (NEWEST, ["cyz"]),
+    ],
+)
+def test_the_plan_decides_which_calls_are_in_flight_together(worker, operator, plan, rounds):
+    add(worker, "abc"), add(worker, "xy", args=[1]), add(worker, "z", args=[2])
+    run_id = start_run(operator, LETTERS, plan)
+
+    assert finish(worker) == rounds
+    assert get_run(run_id).state == RunState.FINISHED
+    assert OPEN not in get_statuses()
+
+
+@pytest.mark.parametrize(("plan", "rounds"), [(Plan(), ["a", "b"]), (NEWEST, ["b"])])
+def test_patched_letters_are_still_the_same_call(worker, plan, rounds):
+    add(worker, "ab")
+    user = create_user("editor", "Leads")
+    run_id = services.prepare(user=user, scope=LETTERS)
+    services.set_patch(user=user, run_id=run_id, patch=Patch('[{"op": "replace", "path": "/0/0", "value": 7}]'))
+    services.start(user=user, run_id=run_id, plan=plan)
+
+    assert finish(worker) == rounds
+
+
+def test_scheduled_runs_take_turns_and_continue_after_a_failure(worker):
+    for letter in add(worker, "abc"):
+        triage(letter, "retry_now")
+        scheduler.start_run([letter.pk], timezone.now() - timedelta(minutes=1))
+
+    assert sorted(finish(worker, failing="ab")) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(("plan", "kind"), [(Plan(), "same_call"), (Plan(wait_seconds=600), "error")])
+def test_a_run_waits_for_a_call_that_was_recovered_on_its_own(worker, operator, plan, kind):
+    first, second = add(worker, "ab")
+    letter_services.recover(dead_letter_id=first.pk, user=operator)
+    run_id = start_run(operator, Letters(ids=[second.pk]), plan)
+
+    assert [recovery["id"] for recovery in publish(worker)] == ["a"]
+    assert get_wait(get_run(run_id)).kind == kind
+
+
+def test_a_run_sends_no_call_while_another_is_choosing_its_own(worker, operator):
+    add(worker, "a")
+    start_run(operator, LETTERS)
+    with open_connection() as other:
+        other.execute("SELECT pg_advisory_lock(hashtext('deadletters.send_calls'))")
+        assert not publish(worker)
+        other.execute("SELECT pg_advisory_unlock_all()")
+
+    assert finish(worker) == ["a"]
+
+
+@pytest.mark.parametrize("plan", [Plan(), NEWEST])
+def test_the_others_stay_open_after_an_unknown_outcome(worker, operator, plan):
+    add(worker, "abc")
+    run_id = start_run(operator, LETTERS, plan)
+    publish(worker)
+    RecoveryItem.objects.filter(state="sent").update(deadline_at=Now())
+    timeouts.sweep()
+
+    assert finish(worker) == []
+    assert get_run(run_id).has_ended
+    assert sorted(get_statuses()) == [OPEN, OPEN, HELD]
+
+
+@pytest.mark.parametrize(("outcome", "rounds"), [("unconfirmed", []), ("refused", ["b"])])
+def test_no_call_follows_one_that_may_have_been_published(worker, operator, outcome, rounds):
+    add(worker, "ab")
+    run_id = start_run(operator, LETTERS)
+    dispatch_runs(5)
+    worker.send(acknowledgement(worker.claim()[0], outcome, error="No answer"))
+    pass_time(600, worker)
+    worker.claim()
+
+    assert finish(worker) == rounds
+    assert get_run(run_id).has_ended
+
+
+def test_a_chosen_destination_makes_the_letters_of_two_queues_the_same_call(worker):
+    add(worker, "a"), add(worker, "b", destination="other")
+    user = create_user("editor", "Leads")
+    run_id = services.prepare(user=user, scope=LETTERS)
+    services.set_destination(user=user, run_id=run_id, destination="default")
+    services.start(user=user, run_id=run_id, plan=Plan())
+
+    assert finish(worker) == ["a", "b"]
+
+
+def test_the_others_stay_open_if_the_newest_fails(worker, operator):
+    add(worker, "abc")
+    run_id = start_run(operator, LETTERS, NEWEST)
+
+    assert finish(worker, failing="c") == ["c"]
+    assert get_run(run_id).has_ended
+    assert get_statuses() == [OPEN] * 3
+
+
+def test_no_policy_takes_the_others_until_the_run_is_stopped_and_then_they_stay_open(worker, operator):
+    older, _ = add(worker, "ab")
+    run_id = start_run(operator, LETTERS, NEWEST)
+    (recovery,) = publish(worker)
+    assert scheduler.postpone_letters_in_runs([older.pk], timezone.now()) == []
+
+    services.stop(user=operator, run_id=run_id)
+    worker.send(receipt(recovery["token"]))
+
+    assert (finish(worker), get_statuses()) == ([], [OPEN, RECOVERED])
+    assert scheduler.postpone_letters_in_runs([older.pk], timezone.now()) == [older.pk]
+
+
+@pytest.mark.parametrize(("include_held", "last_two"), [(False, [RECOVERED, HELD]), (True, [GIVEN_UP, RECOVERED])])
+def test_held_and_changed_letters_are_not_closed(worker, operator, include_held, last_two):
+    held, held_later, changed, _, _, newest = add(worker, "abcdef")
+    triage(held, "hold"), triage(newest, "hold")
+    start_run(operator, LETTERS, Plan(duplicates="newest", include_held=include_held))
+    (recovery,) = publish(worker)
+    triage(held_later, "hold"), triage(changed, "release")
+
+    worker.send(receipt(recovery["token"]))
+
+    assert (finish(worker), get_statuses()) == ([], [HELD, HELD, OPEN, GIVEN_UP, *last_two])
+
+
+def test_a_closed_duplicate_links_to_the_letter_that_ran_until_it_is_reopened(page, worker, operator):
+    older, newest = add(worker, "ab")
+    run_id = services.prepare(user=operator, scope=LETTERS)
+    review = page.get(get_run(run_id).get_absolute_url())
+    assert select(review, "[data-identical-calls]")
+    assert select(review, "#start input[value=newest]")
+
+    page.post(
+        get_url("run_start", get_run(run_id)), {**get_form_data(review, "#start .action-form"), "duplicates": "newest"}
+    )
+    finish(worker)
+
+    assert item_counts(run_id) == {"recovered": 1, "skipped": 1}
+    assert OperatorAction.objects.get(action="close_duplicate").dead_letter_id == older.pk
+    response = page.get(older.get_absolute_url())
+    assert select(response, f'.letter-state a[href="{newest.get_absolute_url()}"]')
+    assert older.origin["call"] not in response.text
+    triage(older, "reopen")
+    older.refresh_from_db()
+    assert (older.duplicate_of, older.recovered_at) == (None, None)
+
+
+@pytest.mark.parametrize("interface", ["api", "command"])
+def test_the_api_and_the_command_can_send_only_the_newest(worker, operator, interface):
+    older, newest = add(worker, "ab")
+    api = APIClient("Operators")
+    if interface == "api":
+        run_id = services.prepare(user=operator, scope=LETTERS)
+        assert api.get(f"runs/{run_id}/").json()["identical_calls"] == {"letters": 2, "calls": 1}
+        api.post(f"runs/{run_id}/start/", {"plan": {"duplicates": "newest"}})
+    else:
+        shell.run("recover", "--everything", "--yes", "--duplicates", "newest")
+
+    assert finish(worker) == ["b"]
+    assert api.get(f"letters/{older.pk}/").json()["duplicate_of"] == str(newest.pk)
+
+
+def test_closing_duplicates_needs_the_permission_to_triage(worker):
+    add(worker, "ab")
+    user = create_user("rita", "Viewers")
+    user.user_permissions.add(Permission.objects.get(codename="recover"))
+    run_id = services.prepare(user=user, scope=LETTERS)
+
+    with pytest.raises(PermissionDenied):
+        services.start(user=user, run_id=run_id, plan=NEWEST)
+
+
+@pytest.mark.parametrize("value", ["oldest", None, []])
+def test_an_unknown_choice_is_refused(value):
+    with pytest.raises(ValidationError):
+        Plan.from_json({"duplicates": value})
+
+
+def test_a_purge_leaves_no_hash_of_the_call(worker, operator):
+    (letter,) = add(worker, "a")
+    services.prepare(user=operator, scope=LETTERS)
+
+    execute("SELECT deadletters_purge(%s)", [[letter.pk]])
+
+    assert RecoveryItem.objects.get().call_id is None
