@@ -28,7 +28,7 @@ class Redelivery:
         token: Send it with the message if the source allows that, normally in the `TOKEN_HEADER` header.
         body: The original bytes, or the edited payload.
         is_edited: The body was edited, so a consumer must not discard the message as a duplicate of the original.
-        is_rerouted: The destination has changed since the import, so ignore any route in the properties.
+        is_rerouted: The destination was chosen, or has changed since the import. Ignore any route in the properties.
     """
 
     id: UUID

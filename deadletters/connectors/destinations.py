@@ -38,6 +38,7 @@ DEFAULT_EXCHANGE_NOTICE = gettext_noop(
 
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
 _OBSOLETE_WARNING = re.compile('^Recovery sends this message to "|", but the configured destination is "')
+"""Version 0.1.0 named the destination in these warnings."""
 
 
 def decide(letter: DeadLetter, choice: str | None = None) -> None:
@@ -58,8 +59,9 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     if choice is not None:
         route = route._replace(chosen=choice)
 
-    stored = origin.pop("warnings", [])
-    others = [text for text in stored if text != route.doubt and not _OBSOLETE_WARNING.search(text)]
+    others = [text for text in origin.pop("warnings", []) if text != route.doubt]
+    if route.destination != route.imported:
+        others = [text for text in others if not _OBSOLETE_WARNING.search(text)]
     if warnings := [*route.warnings, *others]:
         origin["warnings"] = warnings
     letter.origin = origin | {"route": route.as_json()}

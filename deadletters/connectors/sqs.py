@@ -144,7 +144,7 @@ class SQSConnector(BrokerConnector):
         self, destination: str, origin: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any]
     ) -> Route:
         was_guessed = any("may have failed elsewhere" in warning for warning in origin.get("warnings", ()))
-        return _build_route(headers, properties, [destination] if was_guessed else [])
+        return _build_route(headers, properties, [destination] if was_guessed else [])._replace(doubt="")
 
     def _find_route(
         self, message: Mapping[str, Any], queue: str, list_sources: Callable[[str], list[str]]
@@ -216,7 +216,7 @@ class SQSConnector(BrokerConnector):
             if _get_code(error) in _TEMPORARY:
                 raise NotReady(f"SQS is not accepting requests: {error}") from error
             if _get_code(error) in _MISSING_QUEUE:
-                raise Terminal(f'There is no SQS queue "{message.destination}".') from error
+                raise Terminal(f'There is no SQS queue "{message.destination}". Choose another destination.') from error
             if error.response["ResponseMetadata"]["HTTPStatusCode"] < HTTPStatus.INTERNAL_SERVER_ERROR:
                 raise Terminal(f"SQS refused the message: {error}") from error
             raise

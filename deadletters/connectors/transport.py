@@ -22,7 +22,8 @@ SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'id
        CASE WHEN l.edited_version IS NULL THEN false ELSE (
             SELECT count(DISTINCT v.message_id) > 1 FROM deadletters_payload_versions v
              WHERE v.dead_letter_id = l.dead_letter_id AND v.version IN (1, l.edited_version)) END,
-       l.origin ? 'route' AND l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}',
+       l.origin ? 'route'
+           AND (l.origin -> 'route' ? 'chosen' OR l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}'),
        t.sent_at IS NOT NULL
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t

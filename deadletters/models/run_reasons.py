@@ -55,7 +55,7 @@ class ItemReason(models.TextChoices):
     STREAM_BLOCKED = "stream_blocked", _("an earlier dead letter blocks its stream")
     CONFLICT = "conflict", _("a message with the same ID is already queued")
     UNSUPPORTED = "unsupported", _("its source is not supported")
-    NO_DESTINATION = "no_destination", _("it has no destination; its page says what to do")
+    NO_DESTINATION = "no_destination", _("it has no destination; choose one, or see the letter")
     BROKEN = "broken", _("the database rejected the message (SQLSTATE %(sqlstate)s)")
     NOT_PERMITTED = "not_permitted", _("the user who prepared the run may not recover letters of its source")
     GONE = "gone", _("the letter was deleted")

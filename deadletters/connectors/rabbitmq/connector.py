@@ -484,7 +484,8 @@ class RabbitMQConnector(BrokerConnector):
         try:
             if requires_keys and (taken := set(keys) - set(usable_keys)):
                 raise Terminal(
-                    f'The queue "{min(taken)}" would get a copy, because it has the name of the routing key.'
+                    f'The queue "{min(taken)}" would get a copy, because it has the name of the routing key. '
+                    "Choose a destination to send the message without that key."
                 )
             routing_key, *other_keys = dict.fromkeys([*usable_keys, queue])
             headers = {name: value for name, value in headers.items() if name != "BCC"}
@@ -508,7 +509,7 @@ class RabbitMQConnector(BrokerConnector):
             raise
         self._idle_sessions[os.getpid()].append(session)
         if returned:
-            raise Terminal(f'There is no queue "{queue}" on RabbitMQ.')
+            raise Terminal(f'There is no queue "{queue}" on RabbitMQ. Create it, or choose another destination.')
         return None
 
     def close(self) -> None:

@@ -204,6 +204,10 @@ def test_nothing_is_sent_if_a_new_queue_has_the_name_of_the_routing_key(broker, 
     assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.PENDING
     assert (broker.count(queue), broker.count(broker.work)) == (0, 0)
 
+    choose_destination(dead_letter_id=letter.pk, user=lea, destination=broker.work)
+    recover_and_drain(letter, lea)
+    assert broker.take(broker.work).delivery_info["routing_key"] == broker.work
+
 
 def declare_retry_loop(broker):
     """Declare a delay queue that takes what `work` rejects, and returns it through the exchange with the same key."""
@@ -371,7 +375,7 @@ def test_operator_is_told_of_a_queue_without_consumers_and_of_the_changed_exchan
         return risks & {"unclaimed", "exchange"}, len(destinations.get_notices(letter))
 
     assert check() == ({"unclaimed", "exchange"}, 2)
-    broker.channel.basic_consume(broker.work)
+    broker.channel.basic_consume(broker.work, on_cancel=lambda _tag: None)
     assert check() == ({"exchange"}, 1)
 
 

@@ -77,6 +77,7 @@ def get_sent():
         ("rabbitmq", {"destination": "old", "headers": SPRING, "warnings": [OLD_WARNING]}, ["shipping"]),
         ("rabbitmq", {"headers": {"type": "ship.Pack"}}, ["by-type"]),
         ("rabbitmq", {"headers": {"team": b"7"}}, ["by-header"]),
+        ("sqs", {"destination": "new", "warnings": [OLD_SQS_WARNING]}, []),
         ("sqs", {"unrecoverable_reason": OLD_SQS_REASON}, ["new"]),
         ("sqs", {"destination": "old", "headers": {"type": "ship.Pack"}}, ["by-type"]),
         (
