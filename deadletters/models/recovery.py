@@ -325,6 +325,7 @@ class RecoveryItem(models.Model):
         call_id: The same for identical calls, in any run. It depends on secrets, so it is never shown.
         is_canary: The letter is one of those that the run tries first.
         is_probe: The letter is a canary that was sent to find out whether its error has cleared.
+        return_count: How often the letter failed after a probe had succeeded, and then waited again.
         reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
         delayed_until: Set if the handler postponed the message with `Delay`.
     """
@@ -338,10 +339,12 @@ class RecoveryItem(models.Model):
     state = models.TextField(choices=ItemState, db_default=ItemState.WAITING)
     is_canary = models.BooleanField(db_default=False)
     is_probe = models.BooleanField(db_default=False)
+    return_count = models.IntegerField(db_default=0)
     cycle = models.IntegerField()
     row_version = models.IntegerField()
     fingerprint = models.CharField(max_length=16, null=True)
     fingerprint_version = models.SmallIntegerField(null=True)
+    created_at = models.DateTimeField(db_default=Now())
     sent_at = models.DateTimeField(null=True)
     deadline_at = models.DateTimeField(null=True)
     delayed_until = models.DateTimeField(null=True)

@@ -39,6 +39,8 @@ class ItemReason(models.TextChoices):
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
     HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")
+    WAITS_AGAIN = "waits_again", _("left to the next run, because it joined this one late")
+    KEPT_FAILING = "kept_failing", _("set aside, because it kept failing while other letters succeeded")
     RECOVERING = "recovering", _("already being recovered by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
     RECOVERED_EARLIER = "recovered_earlier", _("an earlier recovery succeeded")

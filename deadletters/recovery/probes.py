@@ -38,6 +38,9 @@ MAX_INTERVAL = timedelta(minutes=10)
 """Also the longest timeout of a probe, so that a lost probe delays the next no more than a failed one does."""
 MAX_CANDIDATES = 20
 """Items that one step tries to send, if they turn out to be held or changed."""
+MAX_REFUNDS = 6
+"""Recoveries that a letter gets back because the error returned. Bad letters look like a flapping dependency."""
+LAST_POSITION = 2**63 - 1
 ACTOR = Actor(name="schedule")
 FAILED_WAITS = (StopReason.ERROR_DID_NOT_CLEAR, StopReason.NO_PROBE_SENT, StopReason.NO_RECEIPTS)
 
@@ -77,6 +80,13 @@ def begin_wait(run: RecoveryRun, plan: Plan) -> None:
     _record(run, "run_wait" if is_first else "run_wait_again")
 
 
+def advance_next_probe(run: RecoveryRun) -> None:
+    """Shorten the current interval of a run that letters have joined, so that they do not inherit its backoff."""
+    if run.next_probe_at:
+        sent_at = run.last_probe.sent_at if run.last_probe else None
+        store.update_run(run.pk, next_probe_at=min(run.next_probe_at, (sent_at or database_now()) + MIN_INTERVAL))
+
+
 def step(run: RecoveryRun, plan: Plan) -> bool:
     """Take the next step of a run that is waiting. Return False if there is nothing to do yet."""
     assert run.wait_ends_at
@@ -91,8 +101,11 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     return_failed_items(run, sent_before=now)
 
     has_passed = Q(state=ItemState.RECOVERED) | Q(state=ItemState.REDELIVERED, reason=ItemReason.LOGGED_ERROR)
-    if run.items.filter(has_passed, is_probe=True, sent_at__gte=run.waiting_since).exists():
-        _sort_streams(run)
+    if probe := run.items.filter(has_passed, is_probe=True, sent_at__gte=run.waiting_since).order_by("sent_at").first():
+        # Good letters tend to be next to each other. Send those before bad ones can make the run wait again.
+        neighbours = _find_probes(run, plan.canary, near=probe.position)
+        run.items.filter(pk__in=neighbours, sent_at=None).update(is_canary=True)
+        execute("SELECT deadletters_postpone_tried_items(%s)", [run.pk])
         _end_wait(run, cleared_at=now)
         _record(run, "run_continue", probes=run.probe_count)
         return True
@@ -136,14 +149,15 @@ def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
     """Make the items that the outage has failed wait again, and return their number. See `sql/probes.sql`."""
     # A task that raised at first may now catch the error. Its developer has declared that to be a failure too.
     allows_caught = run.kind == RunKind.MANUAL and not run.plan.get("skip_warned")
-    arguments = [run.pk, sent_before, [CAUGHT_WARNING, WORKFLOW_SENT_WARNING] if allows_caught else []]
-    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s, %s::text[])", arguments))
+    arguments = [run.pk, sent_before, [CAUGHT_WARNING, WORKFLOW_SENT_WARNING] if allows_caught else [], MAX_REFUNDS]
+    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s, %s::text[], %s)", arguments))
 
 
 def hold_unsent_letters(run: RecoveryRun) -> int:
     """Hold a batch of the letters that a policy's run has waited for in vain, and return their number.
 
-    Probes use no recoveries, so the policy would otherwise start the same wait again.
+    Probes use no recoveries, so the policy would otherwise start the same wait again. A letter that joined late, and
+    still has time, becomes due for the next run instead.
     """
     if run.kind != RunKind.SCHEDULE or run.stop_reason not in FAILED_WAITS:
         return 0
@@ -152,26 +166,37 @@ def hold_unsent_letters(run: RecoveryRun) -> int:
     letters = DeadLetter.objects.filter(pk__in=items.values("dead_letter_id"), recovery_status=RecoveryStatus.PENDING)
     # A letter that an operator has changed since it joined the run follows that decision.
     unchanged = letters.filter(Exists(items.filter(dead_letter_id=OuterRef("pk"), row_version=OuterRef("row_version"))))
-    _hold(unchanged)
-    return items.update(state=ItemState.SKIPPED, reason=ItemReason.HELD_AFTER_WAIT, ended_at=Now())
+    is_overdue = _has_expired_item(Q(run=run) | Q(reason=ItemReason.WAITS_AGAIN), run.plan["wait_seconds"])
+    _hold(unchanged if run.stop_reason == StopReason.NO_RECEIPTS else unchanged.filter(is_overdue))
+    late_ids = list(unchanged.locked().values_list("pk", flat=True))
+    DeadLetter.objects.filter(pk__in=late_ids).update(next_recovery_at=Now())
+    items.update(state=ItemState.SKIPPED, reason=ItemReason.HELD_AFTER_WAIT, ended_at=Now())
+    items.filter(dead_letter_id__in=late_ids).update(reason=ItemReason.WAITS_AGAIN)
+    return len(item_ids)
 
 
 def hold_overdue_letters(letter_ids: Sequence[UUID]) -> list[UUID]:
     """Hold those of a policy's letters whose wait is over, and return the others.
 
     A letter can leave its run as a probe, by failing with another terminal error or after its timeout. It then joins
-    another run, but the first deadline still applies, until an operator releases the letter.
+    another run, but its first deadline still applies, until an operator releases the letter.
     """
-    expired_probes = RecoveryItem.objects.filter(
-        dead_letter_id=OuterRef("pk"),
-        is_probe=True,
-        state__in=[ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY],
-        run__kind=RunKind.SCHEDULE,
-        run__wait_ends_at__lte=Now(),
-        sent_at__gt=Coalesce(OuterRef("decided_at"), Value(datetime.fromtimestamp(0, UTC))),
-    )
-    held = _hold(DeadLetter.objects.filter(Exists(expired_probes), pk__in=letter_ids))
+    is_failed_probe = Q(is_probe=True, state__in=[ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY])
+    is_overdue = _has_expired_item(is_failed_probe, Plan.for_waiting().wait_seconds)
+    held = _hold(DeadLetter.objects.filter(is_overdue, pk__in=letter_ids))
     return [letter_id for letter_id in letter_ids if letter_id not in held]
+
+
+def _has_expired_item(condition: Q, wait_seconds: float) -> Exists:
+    """Match the letters that joined a policy's run at least `wait_seconds` ago, and have not been released since."""
+    items = RecoveryItem.objects.filter(
+        condition,
+        dead_letter_id=OuterRef("pk"),
+        run__kind=RunKind.SCHEDULE,
+        created_at__lte=Now() - timedelta(seconds=wait_seconds),
+        created_at__gt=Coalesce(OuterRef("decided_at"), Value(datetime.fromtimestamp(0, UTC))),
+    )
+    return Exists(items)
 
 
 def _hold(letters: DeadLetterQuerySet) -> set[UUID]:
@@ -182,21 +207,27 @@ def _hold(letters: DeadLetterQuerySet) -> set[UUID]:
     return letter_ids
 
 
-def _sort_streams(run: RecoveryRun) -> None:
+def _find_probes(run: RecoveryRun, limit: int, *, near: int | None, longest_wait: bool = False) -> list[UUID]:
     execute("SELECT deadletters_sort_streams(%s)", [run.pk])
+    rows = fetch_all("SELECT deadletters_find_probes(%s, %s, %s, %s)", [run.pk, limit, near, longest_wait])
+    return [item_id for (item_id,) in rows]
 
 
 def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     assert run.waiting_since
     plan = replace(plan, deadline_seconds=min(plan.deadline_seconds, int(MAX_INTERVAL.total_seconds())))
-    next_probe_at = now + get_interval(now - run.waiting_since)
-    _sort_streams(run)
-    candidates = [pk for (pk,) in fetch_all("SELECT deadletters_find_probes(%s, %s)", [run.pk, MAX_CANDIDATES])]
+    # Any single order would let bad letters starve good ones. So take turns: newest, longest waiting, newest, random.
+    near = (LAST_POSITION, 0, LAST_POSITION, None)[run.probe_count % 4]
+    candidates = _find_probes(run, MAX_CANDIDATES, near=near, longest_wait=near == 0)
     if not store.lock_calls():
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     sendable = set(store.get_sendable_items(run, plan).filter(pk__in=candidates).values_list("pk", flat=True))
     candidates = [item_id for item_id in candidates if item_id in sendable]
+    # The backoff is that of the newest letter that is still untried. Only the first letter of a stream can be tried.
+    untried = run.items.filter(pk__in=_find_probes(run, 2, near=LAST_POSITION), sent_at=None)
+    since = max([run.waiting_since, *untried.exclude(pk__in=candidates[:1]).values_list("created_at", flat=True)])
+    next_probe_at = now + get_interval(now - since)
     if not candidates:  # Every letter is behind one that is not in this run, and may yet be recovered.
         store.update_run(run.pk, next_probe_at=next_probe_at)
         return False

@@ -65,13 +65,19 @@ BREAKER_SCANS = 3
 BREAKER_SHARE = 0.5
 BREAKER_WINDOW = timedelta(hours=1)
 
-# The runs of one scan have the same `starts_at`.
+# The runs of one scan have the same `starts_at`. A connector's unconfirmed redelivery may have failed as a new letter.
 _RECENT_SCANS_SQL = """
-SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')), sum(recent_failure_count)
-  FROM deadletters_recovery_runs
- WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
-   AND (%s::text = ANY (sources)) IS NOT FALSE
- GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s
+SELECT starts_at, letters, recent,
+       (SELECT count(*) FROM deadletters_recovery_items i
+         WHERE recent > 0 AND i.run_id = ANY (run_ids)
+           AND (i.state IN ('waiting', 'sent', 'skipped', 'recovered') OR i.state = 'redelivered' AND is_outbox))
+  FROM (SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')) AS letters, sum(recent_failure_count) AS recent,
+               array_agg(run_id) AS run_ids, bool_and(sources = '{wh_outbox}') AS is_outbox
+          FROM deadletters_recovery_runs
+         WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
+           AND (%s::text = ANY (sources)) IS NOT FALSE
+         GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s) scans
+ ORDER BY starts_at DESC
 """
 
 
@@ -82,18 +88,20 @@ class Scan:
     started_at: datetime
     letters: int
     recent: int
+    healthy: int = 0  # Recoveries that have not failed. Counted only if there are recent letters.
 
 
 def suspended_until(scans: Sequence[Scan], *, now: datetime) -> datetime | None:
     """Return the end of the scheduler's suspension, or None if it is active. `scans` is ordered newest first.
 
     This circuit breaker stops loops in which letters fail again as soon as they are recovered. It trips when, in
-    each of the last `BREAKER_SCANS` scans, at least `BREAKER_SHARE` of the letters were recent failures.
+    each of the last `BREAKER_SCANS` scans, at least `BREAKER_SHARE` of the letters were recent failures, and more than
+    that share failed again.
     """
     latest = scans[:BREAKER_SCANS]
     if len(latest) < BREAKER_SCANS or latest[0].started_at - latest[-1].started_at > BREAKER_WINDOW:
         return None
-    if not all(scan.letters and scan.recent >= scan.letters * BREAKER_SHARE for scan in latest):
+    if not all(scan.recent >= scan.letters * BREAKER_SHARE > scan.healthy for scan in latest):
         return None
     until = latest[0].started_at + BREAKER_WINDOW
     return until if until > now else None
@@ -140,7 +148,10 @@ def get_status(now: datetime | None = None, source: str | None = None) -> Schedu
     """
     now = now or database_now()
     rows = fetch_all(_RECENT_SCANS_SQL, [now - 2 * BREAKER_WINDOW, now, source, BREAKER_SCANS])
-    scans = [Scan(started_at=start, letters=letters, recent=recent) for start, letters, recent in rows]
+    scans = [
+        Scan(started_at=start, letters=letters, recent=recent, healthy=healthy)
+        for start, letters, recent, healthy in rows
+    ]
     return SchedulerStatus(source=source, until=suspended_until(scans, now=now), scans=scans)
 
 
@@ -209,7 +220,9 @@ def _recover_unless_suspended(ids: Sequence[UUID], source: str, scan_start: date
     recent = 0
     if status.scans:
         since = max(status.scans[0].started_at, scan_start - RECENT_FAILURE_AGE)
-        recent = sum(failed_at > since for failed_at in letters.values_list("dead_lettered_at", flat=True))
+        # A new letter can be part of a loop only if it failed soon after the previous recoveries.
+        may_repeat = Q(recoveries_total__gt=0) | Q(dead_lettered_at__lt=status.scans[0].started_at + RECENT_FAILURE_AGE)
+        recent = letters.filter(may_repeat, dead_lettered_at__gt=since).count()
     run_id = start_run(ids, scan_start)
     RecoveryRun.objects.filter(pk=run_id).update(recent_failure_count=recent, sources=[source])
 
@@ -234,6 +247,7 @@ def _add_to_waiting_runs(ids: Sequence[UUID], now: datetime) -> None:
                 raise
             continue
         snapshot.add_letters(run, letter_ids)
+        probes.advance_next_probe(run)
         DeadLetter.objects.filter(pk__in=letter_ids).update(next_recovery_at=now + RECHECK_DELAY)
         wakeups.wake_dispatcher()
 

@@ -243,7 +243,7 @@ END $$;
 CREATE FUNCTION deadletters_may_return(p_item uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
-                    WHERE i.item_id = p_item AND i.state <> 'skipped'
+                    WHERE i.item_id = p_item AND i.state <> 'skipped' AND i.reason <> 'kept_failing'
                       AND r.wait_ends_at IS NOT NULL AND r.finished_at IS NULL);
 END $$;
 

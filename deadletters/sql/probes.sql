@@ -27,20 +27,24 @@ END $$;
 
 -- Returns up to p_limit waiting items that may be sent as probes: those whose letter is first among the unresolved
 -- letters of its stream. Items that have never been sent come first, and then the one that was sent longest ago.
--- Their order is otherwise random, because letters that can never succeed tend to be next to each other.
+--
+-- p_near: of the unsent items, prefer those closest to this position. If it is NULL, their order is random.
+-- p_longest_wait: first of all, prefer the items that have waited longest, whether or not they have been sent.
 --
 -- Call deadletters_sort_streams first. Checks the order of 10,000 streams at most. Takes no locks.
-CREATE FUNCTION deadletters_find_probes(p_run uuid, p_limit integer) RETURNS SETOF uuid
-LANGUAGE sql STABLE SET jit = off AS $$
+CREATE FUNCTION deadletters_find_probes(p_run uuid, p_limit integer, p_near bigint, p_longest_wait boolean)
+RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
     SELECT i.item_id
       FROM (SELECT * FROM (
-                   SELECT item_id, dead_letter_id, sent_at FROM deadletters_recovery_items
+                   SELECT item_id, dead_letter_id, position, created_at, sent_at FROM deadletters_recovery_items
                     WHERE run_id = p_run AND state = 'waiting' AND stream_id IS NULL
                    UNION ALL
-                   (SELECT DISTINCT ON (stream_id) item_id, dead_letter_id, sent_at FROM deadletters_recovery_items
+                   (SELECT DISTINCT ON (stream_id) item_id, dead_letter_id, position, created_at, sent_at
+                      FROM deadletters_recovery_items
                      WHERE run_id = p_run AND state = 'waiting' AND stream_id IS NOT NULL
                      ORDER BY stream_id, position)) heads
-             ORDER BY sent_at NULLS FIRST, md5(item_id::text) LIMIT 10000) i
+             ORDER BY CASE WHEN p_longest_wait THEN coalesce(sent_at, created_at) END,
+                      sent_at NULLS FIRST, abs(position - p_near), md5(item_id::text) LIMIT 10000) i
       LEFT JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l ON true
      WHERE NOT EXISTS (
            SELECT FROM wh_dead_letters earlier
@@ -55,26 +59,28 @@ LANGUAGE sql STABLE SET jit = off AS $$
 $$;
 
 -- Makes the failed items of a run wait again, with the items that their streams had blocked. Their recoveries no longer
--- count against their policies.
+-- count against their policies, up to p_max_refunds times for each letter. A letter that then exhausts its policy stays
+-- failed, and is left to that policy.
 --
 -- A probe returns with any error that may pass, because an outage often changes its error. Another item returns only
--- with the same error, and moves to the end of the run with its stream, so that letters that can never succeed do not
--- hold up the others. No item returns if its letter has since been sent by someone else, closed, or given a warning.
+-- with the same error. No item returns if its letter has since been sent by someone else, closed, or given a warning.
 -- Nor does an operator's run take back a letter that has been triaged since, for example muted.
 --
 -- p_sent_before: leave the items that were sent since this time.
 -- p_expected_warnings: warnings that do not count, besides those that the operator has acknowledged.
 -- Returns the number of items. Locks: letters, skipping locked ones, then items. The caller has locked the run.
-CREATE FUNCTION deadletters_return_failed_items(p_run uuid, p_sent_before timestamptz, p_expected_warnings text[])
-RETURNS integer LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
+CREATE FUNCTION deadletters_return_failed_items(
+    p_run uuid, p_sent_before timestamptz, p_expected_warnings text[], p_max_refunds integer
+) RETURNS integer LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
 DECLARE
     v_run deadletters_recovery_runs := (SELECT r FROM deadletters_recovery_runs r WHERE r.run_id = p_run);
-    v_moved uuid[];
-    v_streams uuid[];
     v_count integer;
 BEGIN
     WITH candidates AS MATERIALIZED (
-        SELECT i.item_id, i.state, i.is_probe, i.state <> 'skipped' AND NOT i.is_probe AS was_charged, l.*
+        SELECT i.item_id, i.state, l.*,
+               v_run.kind = 'schedule' AND i.state <> 'skipped' AND NOT i.is_probe AS was_charged,
+               (SELECT sum(o.return_count) FROM deadletters_recovery_items o
+                 WHERE o.dead_letter_id = i.dead_letter_id) < p_max_refunds AS has_refunds
           FROM deadletters_recovery_items i
          CROSS JOIN LATERAL (
                SELECT l.dead_letter_id, l.cycle, l.row_version,
@@ -97,36 +103,48 @@ BEGIN
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
          WHERE i.run_id = p_run AND i.state IN ('failed_again', 'failed_differently', 'skipped')
            AND (i.state = 'failed_again' OR i.state = 'failed_differently' AND i.is_probe OR i.reason = 'stream_blocked')
-           AND (i.sent_at < p_sent_before) IS NOT FALSE
+           AND (i.sent_at < p_sent_before) IS NOT FALSE AND i.reason <> 'kept_failing'
+    ), exhausted AS (
+        UPDATE deadletters_recovery_items SET reason = 'kept_failing'
+         WHERE item_id = ANY (ARRAY(
+               SELECT c.item_id FROM candidates c
+                WHERE c.was_charged AND NOT c.has_refunds
+                  AND (SELECT d.is_exhausted FROM deadletters_decide(ARRAY[c.dead_letter_id], now()) d)))
+        RETURNING item_id
+    ), remaining AS MATERIALIZED (
+        SELECT * FROM candidates WHERE item_id NOT IN (SELECT item_id FROM exhausted)
     ), failed AS MATERIALIZED (
         -- A blocked item returns only with its blocker. Otherwise it would be skipped and returned without end.
-        SELECT * FROM candidates c
-         WHERE c.state <> 'skipped' OR c.blocker_id IN (SELECT dead_letter_id FROM candidates WHERE state <> 'skipped')
+        SELECT * FROM remaining c
+         WHERE c.state <> 'skipped' OR c.blocker_id IN (SELECT dead_letter_id FROM remaining WHERE state <> 'skipped')
             OR (SELECT b.state FROM deadletters_recovery_items b
                  WHERE b.dead_letter_id = c.blocker_id AND b.run_id = p_run) = 'waiting'
     ), refunded AS (
         UPDATE wh_dead_letters l SET recovery_attempts = greatest(l.recovery_attempts - 1, 0)
-         WHERE v_run.kind = 'schedule'
-           AND l.dead_letter_id = ANY (ARRAY(SELECT f.dead_letter_id FROM failed f WHERE f.was_charged))
+         WHERE l.dead_letter_id = ANY (ARRAY(SELECT f.dead_letter_id FROM failed f WHERE f.was_charged AND f.has_refunds))
     ), returned AS (
         UPDATE deadletters_recovery_items i
            SET state = 'waiting', is_canary = false, is_probe = false, cycle = f.cycle, row_version = f.row_version,
-               deadline_at = NULL, ended_at = NULL, reason = '', reason_params = NULL
+               deadline_at = NULL, ended_at = NULL, reason = '', reason_params = NULL,
+               return_count = i.return_count + (i.state <> 'skipped' AND NOT i.is_probe)::integer
           FROM failed f WHERE i.item_id = f.item_id
-        RETURNING i.item_id, i.stream_id, f.is_probe
+        RETURNING i.item_id
     )
-    SELECT count(*), array_agg(item_id) FILTER (WHERE NOT is_probe),
-           array_agg(DISTINCT stream_id) FILTER (WHERE NOT is_probe AND stream_id IS NOT NULL)
-      INTO v_count, v_moved, v_streams FROM returned;
-
-    IF v_moved IS NOT NULL THEN
-        UPDATE deadletters_recovery_items i SET position = moved.position
-          FROM (SELECT item_id, row_number() OVER (ORDER BY position)
-                       + (SELECT max(position) FROM deadletters_recovery_items WHERE run_id = p_run) AS position
-                  FROM deadletters_recovery_items
-                 WHERE run_id = p_run AND state = 'waiting'
-                   AND (item_id = ANY (v_moved) OR stream_id = ANY (v_streams))) moved
-         WHERE i.item_id = moved.item_id;
-    END IF;
+    SELECT count(*) INTO v_count FROM returned;
     RETURN v_count;
+END $$;
+
+-- Moves the waiting items that have been sent before to the end of the run, with their streams. Those that have returned
+-- most often come last. Locks: items. The caller has locked the run.
+CREATE FUNCTION deadletters_postpone_tried_items(p_run uuid) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
+BEGIN
+    UPDATE deadletters_recovery_items i SET position = moved.position
+      FROM (SELECT item_id, row_number() OVER (ORDER BY return_count, position)
+                   + (SELECT max(position) FROM deadletters_recovery_items WHERE run_id = p_run) AS position
+              FROM (SELECT item_id, position, max(return_count) FILTER (WHERE sent_at IS NOT NULL)
+                           OVER (PARTITION BY coalesce(stream_id, item_id)) AS return_count
+                      FROM deadletters_recovery_items WHERE run_id = p_run AND state = 'waiting') waiting
+             WHERE return_count IS NOT NULL) moved
+     WHERE i.item_id = moved.item_id;
 END $$;

@@ -26,6 +26,8 @@ DEFAULT = {
 ON_REQUEST = {
     "idle_recycled": "tests.bench.incidents.idle_recycled",
     "busy_alert_recycled": "tests.bench.incidents.busy_alert_recycled",
+    "bad_letters": "tests.bench.incidents.bad_letters",
+    "celery_preview": "tests.bench.previews.celery_preview",
     "celery_capture": "tests.bench.capture.celery_capture",
     "celery_capture_50ms": "tests.bench.capture.celery_capture_50ms",
     "celery_failures": "tests.bench.capture.celery_failures",

@@ -8,7 +8,7 @@ from django.db.models import F
 from django.utils import timezone
 
 from deadletters.letters import services
-from deadletters.models import DeadLetter, Disposition, RecoveryPolicy, RecoveryRun
+from deadletters.models import DeadLetter, Disposition, ItemState, RecoveryItem, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -78,7 +78,7 @@ def test_suspension_postpones_only_automatic_recoveries(operator):
 
 
 def test_consecutive_tasks_count_as_one_scan(monkeypatch):
-    create_past_scan(9, 1, 0)
+    create_past_scan(4, 1, 0)
     monkeypatch.setattr(scheduler, "SCAN_ROWS", 1)
     for _ in range(4):
         create_due_letter(dead_lettered_at=timezone.now() - timedelta(minutes=1), failure_reason=5)
@@ -136,3 +136,27 @@ def test_suspension_of_one_source_does_not_postpone_another(admin_client):
 
     assert scheduled_letter_ids()[-1] == id_set(quiet)
     assert "inbox" in get_text(admin_client.get(get_url("run_list")), ".notice.bad")
+
+
+@pytest.mark.parametrize(
+    ("source", "state", "minutes", "is_suspended"),
+    [
+        ("wh_inbox", ItemState.WAITING, 1, False),
+        ("wh_inbox", ItemState.RECOVERED, 1, False),
+        ("wh_inbox", ItemState.FAILED_DIFFERENTLY, 1, True),
+        ("wh_outbox", ItemState.REDELIVERED, 1, False),
+        ("rabbitmq", ItemState.REDELIVERED, 1, True),
+        ("rabbitmq", ItemState.REDELIVERED, 10, False),
+    ],
+)
+def test_suspension_depends_on_the_outcomes_of_the_recoveries(source, state, minutes, is_suspended):
+    for _ in range(4):
+        create_due_letter(dead_lettered_at=timezone.now(), failure_reason=5)
+        scan()
+        dispatch_runs(30)
+        for _ in range(minutes):
+            advance_one_minute()
+    RecoveryRun.objects.update(sources=[source])
+    RecoveryItem.objects.update(state=state)
+
+    assert scheduler.get_status(source=source).is_suspended is is_suspended

@@ -66,7 +66,12 @@ def test_suspended_schedule_is_reported(page):
     for minutes in (1, 2, 3):
         started = timezone.now() - timedelta(minutes=minutes)
         create_run(
-            [create_letter()], kind=RunKind.SCHEDULE, created_at=started, starts_at=started, recent_failure_count=1
+            [create_letter()],
+            states=["failed_again"],
+            kind=RunKind.SCHEDULE,
+            created_at=started,
+            starts_at=started,
+            recent_failure_count=1,
         )
 
     assert select(page.get("/runs/"), "#results .notice")
