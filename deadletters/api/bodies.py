@@ -83,6 +83,7 @@ class RecoveryRequest(VersionedBody):
 
 class LetterRecovery(RecoveryRequest):
     destination = serializers.CharField(required=False, max_length=MAX_NAME, help_text=DESTINATION_HELP)
+    by_position = serializers.BooleanField(required=False, help_text="Skip the check of a Celery task's parameters.")
 
 
 class TriageChanges(VersionedBody):
@@ -184,6 +185,7 @@ class PlanOptions(Body):
     accept_logged_errors = serializers.BooleanField(
         required=False, help_text="Close a letter as redelivered if its Celery task logs an error and returns."
     )
+    by_position = serializers.BooleanField(required=False, help_text="Skip the check of a Celery task's parameters.")
     starts_at = TimeField(**CLEARABLE)
 
 

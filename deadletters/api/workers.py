@@ -62,7 +62,7 @@ _upload_ended = threading.Condition()
 
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id"], str),
-    **dict.fromkeys(["destinations", "brokers", "warnings", "fail_on_logged_error"], list),
+    **dict.fromkeys(["destinations", "brokers", "warnings", "fail_on_logged_error", "checks"], list),
     **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence"], int),
     "task_counts": dict,
     "is_stopped": bool,
@@ -218,6 +218,7 @@ class Heartbeat(serializers.Serializer):
     task_counts = DictField(child=DictField(child=IntegerField()), required=False, help_text="New outcomes by task.")
     counts_sequence = IntegerField(required=False, help_text="The counts are added only if this number has grown.")
     fail_on_logged_error = ListField(child=CharField(), required=False)
+    checks = ListField(child=CharField(), required=False, help_text="What the worker checks before a recovery runs.")
     is_stopped = BooleanField(required=False)
 
 

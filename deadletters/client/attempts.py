@@ -33,7 +33,13 @@ from deadletters.client import journal
 from deadletters.client.caught import CaughtErrors, RecordFactory, current_errors
 from deadletters.client.chords import avoid_second_count
 from deadletters.client.error_classes import list_error_classes
-from deadletters.client.messages import RECOVERED_TASK_HEADER, REDELIVERED_HEADER, REPLACEMENT_HEADER, Recovery
+from deadletters.client.messages import (
+    PARAMETERS_HEADER,
+    RECOVERED_TASK_HEADER,
+    REDELIVERED_HEADER,
+    REPLACEMENT_HEADER,
+    Recovery,
+)
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
@@ -264,6 +270,8 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
         headers.update({TOKEN_HEADER: recovery.token, RECOVERED_TASK_HEADER: recovery.task_id})
         if recovery.is_replacement or (sender, task_id) != (attempt.task_name, attempt.task_id):
             headers[REPLACEMENT_HEADER] = task_id
+        elif recovery.parameters:
+            headers[PARAMETERS_HEADER] = recovery.parameters
 
 
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:

@@ -2,15 +2,19 @@
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from inspect import Parameter, Signature
+from itertools import islice
 from typing import Any
 
-from celery import Task
+from celery import Celery, Task
 
-from deadletters.common.calls import describe_parameters, name_positions, read_signature
+from deadletters.common.calls import describe_parameters, get_linked_parameters, name_positions, read_signature
 
 _TRANSPARENT_PACKAGES = ("celery", "contextlib", "sentry_sdk")
 """Their wrappers pass on exactly the arguments that they get."""
+_PLAIN_TYPES = (type(None), bool, int, float, str)
+"""A default of these types can fill a gap between positional arguments, because every serializer keeps it."""
 _MAX_WRAPPERS = 50
+_MAX_STEPS = 100_000
 
 
 class SignatureChanged(ValueError):
@@ -57,7 +61,48 @@ def bind_call(
     except SignatureChanged as error:
         change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
         raise SignatureChanged(f"The task {task.name} {change}. {error}") from None
-    return [args[index] for index in positions], {name: args[index] for name, index in keywords.items()} | dict(kwargs)
+    values, moved = [args[index] for index in positions], {name: args[index] for name, index in keywords.items()}
+    # A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
+    for name, parameter in list(signature.parameters.items())[len(values) :]:
+        has_value = name in moved or (name not in kwargs and type(parameter.default) in _PLAIN_TYPES)
+        if wrappers or prepended or not has_value or moved.keys().isdisjoint(new):
+            break
+        values.append(moved.pop(name, parameter.default))
+    return values, moved | dict(kwargs)
+
+
+def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any]) -> None:
+    """Apply `bind_call`, in place, to the later steps of a workflow whose parameters have changed."""
+    changed = {
+        name: stored
+        for name, stored in get_linked_parameters(parameters).items()
+        if name in app.tasks and stored != describe_parameters(app.tasks[name].run)
+    }
+    pending = [workflow.get(key) for key in ("chain", "callbacks", "chord") if changed]
+    seen = set()  # A pickle can refer to one step twice.
+    for step in islice(pending, _MAX_STEPS):
+        if id(step) in seen:
+            continue
+        seen.add(id(step))
+        match step:
+            case list() | tuple():
+                pending += step
+            case {"task": str(name), "args": args, "kwargs": dict(kwargs), "options": dict(options)}:
+                pending += [options.get("link"), options.get("chord")]
+                if step.get("subtask_type"):
+                    pending += [kwargs.get(key) for key in ("tasks", "header", "body")]
+                elif name in changed:
+                    task, results = app.tasks[name], 0 if step.get("immutable") else 1
+                    step["args"], step["kwargs"] = bind_call(task, changed[name], args, kwargs, prepended=results)
+
+
+def update_parameters(task: Task, parameters: str) -> str:
+    """Return the names that a message has after `bind_call` and `bind_workflow`."""
+    tasks = task.app.tasks
+    return describe_parameters(task.run) + "".join(
+        f"; {name}({describe_parameters(tasks[name].run) if name in tasks else stored})"
+        for name, stored in get_linked_parameters(parameters).items()
+    )
 
 
 def _arrange(

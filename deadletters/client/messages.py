@@ -29,6 +29,8 @@ ROUTING_HEADER = "deadletters-routing"
 """The original exchange and routing key of a recovered task, which the worker puts back into its `delivery_info`."""
 WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
 """The ID of a task whose workflow Celery has already continued. Its letter keeps this header for every recovery."""
+PARAMETERS_HEADER = "deadletters-parameters"
+"""The parameter names for which the arguments of a recovered task were written. See `common.calls`."""
 ORIGINAL_PROPERTY = "deadletters"
 """The key, among a letter's properties, of the facts about its message that are neither headers nor properties."""
 
@@ -71,6 +73,8 @@ class Recovery(NamedTuple):
     token: str
     task_id: str | None
     is_replacement: bool = False
+    parameters: str = ""
+    """The names to which this worker has bound the call. A retry needs them, because it may reach another release."""
 
     @classmethod
     def from_headers(cls, headers: Mapping[str, Any], task_id: str | None) -> "Recovery | None":
@@ -87,6 +91,13 @@ def get_own_token(headers: Mapping[str, Any], task_id: str | None) -> str | None
     """Return the token of a message, unless it is a task that has copied the token from another task."""
     recovery = Recovery.from_headers(headers, task_id)
     return recovery.token if recovery else None
+
+
+def get_sent_parameters(headers: Mapping[str, Any], task_id: str | None) -> str:
+    """Return the parameter names of a recovered task, or "" for another task to which it has copied them."""
+    parameters = headers.get(PARAMETERS_HEADER)
+    recovery = Recovery.from_headers(headers, task_id) if isinstance(parameters, str) else None
+    return str(parameters) if recovery and not recovery.is_replacement else ""
 
 
 def is_redelivered(message: Message) -> bool:

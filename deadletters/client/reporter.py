@@ -223,6 +223,7 @@ class Reporter(threading.Thread):
             "dropped": self.spool.count_dropped(),
             "warnings": [*self.capture.find_warnings(), *filter(None, errors)],
             "is_stopped": is_stopped,
+            "checks": ["signature"],
             "fail_on_logged_error": list(self.capture.options.fail_on_logged_error),
         }
         self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())

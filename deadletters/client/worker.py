@@ -28,6 +28,7 @@ from kombu.message import Message
 
 from deadletters.client import journal
 from deadletters.client.attempts import WORK_DONE_WARNING, Attempt, ObservedTrace, Outcome, TraceResult, take_outcome
+from deadletters.client.binding import SignatureChanged, bind_call, bind_workflow, update_parameters
 from deadletters.client.brokers import describe_broker
 from deadletters.client.capture import Capture, describe_decode_error
 from deadletters.client.deaths import TaskKey
@@ -35,15 +36,17 @@ from deadletters.client.deliveries import CRASH_LOOP, Deliveries, Delivery
 from deadletters.client.error_classes import name_classes
 from deadletters.client.messages import (
     EXPECTED_KEY,
+    PARAMETERS_HEADER,
     REDELIVERED_HEADER,
     ROUTING_HEADER,
     Recovery,
     find_queues,
+    get_sent_parameters,
     is_redelivered,
     may_be_redelivered,
 )
 from deadletters.client.reporter import Dashboard, Reporter
-from deadletters.client.workflows import decode_without_workflow, get_workflow, has_later_steps, skips_workflow
+from deadletters.client.workflows import decode_call, get_workflow, has_later_steps, skips_workflow
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
@@ -60,6 +63,13 @@ STILL_QUEUED_WARNING = (
     "Recovery could then run it twice."
 )
 UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
+SIGNATURE_REFUSAL = (
+    "{} Edit the arguments, or change the task. If the arguments are already in the right order, recover by position."
+)
+UNREGISTERED_REFUSAL = (
+    "The worker has no task named {}. If the task was renamed, register it under its old name too. If it has moved "
+    "to other workers, choose their queue."
+)
 _CAUGHT_FAILURES = (SourceReason.ERROR_LOGGED, SourceReason.FAILURE_REPORTED)
 _MAX_CACHED_ROUTES = 1_000
 _TIME_LIMITS = {
@@ -129,10 +139,16 @@ class CapturingRequest(Request):  # type: ignore[misc]
     """Whether the broker has delivered this task before, so that it may have a letter."""
     has_lost_process = False
     is_requeued = False
+    parameters = ""
+    """See `Recovery.parameters`."""
+    refusal = ""
+    """Why a recovered task must not run."""
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
         if skips_workflow(message):  # Here, because this process tells the workflow about a time limit or a crash.
-            kwargs |= {"body": decode_without_workflow(message), "decoded": True}
+            kwargs |= {"body": decode_call(message), "decoded": True}
+        if PARAMETERS_HEADER in message.headers:
+            kwargs |= self.bind_arguments(message, kwargs["task"], kwargs["headers"].get("id"))
         super().__init__(message, *args, **kwargs)
         self.consumer = self.consumers[self.app]
         self.recovery = Recovery.from_headers(message.headers, self.id)
@@ -144,6 +160,27 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 self.request_dict[name] = deepcopy(value)
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
             self.delivery_info.update(routing)
+        if self.recovery:
+            self.request_dict.pop(PARAMETERS_HEADER, None)
+            self.recovery = self.recovery._replace(parameters=self.parameters)
+
+    def bind_arguments(self, message: Message, task: Task, task_id: str | None) -> dict[str, Any]:
+        """Return the options of a request that fit a recovered call to the task, or set `refusal`."""
+        if not (stored := get_sent_parameters(message.headers, task_id)):
+            return {}
+        self.parameters = update_parameters(task, stored)
+        try:
+            args, kwargs, workflow = decode_call(message)
+            if not (isinstance(args, list | tuple) and isinstance(kwargs, dict)):
+                return {}  # Celery reports an invalid body.
+            args, kwargs = bind_call(task, stored, args, kwargs)
+            bind_workflow(task.app, stored, workflow)
+        except Exception as error:  # Any exception here would stop the worker.
+            is_expected = isinstance(error, SignatureChanged)
+            reason = error if is_expected else f"The call could not be checked ({type(error).__name__})."
+            self.refusal = SIGNATURE_REFUSAL.format(reason)
+            return {}
+        return {} if self.parameters == stored else {"body": (args, kwargs, workflow), "decoded": True}
 
     def get_retries(self) -> int:
         retries = self.request_dict.get("retries")
@@ -189,7 +226,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.delivery = self.message.deadletters_delivery = self.consumer.deliveries.add(self, self.describe())
 
     def revoked(self) -> bool:
-        """Also keep a task out of the pool if it has reached `max_worker_deaths`."""
+        """Also keep a task out of the pool if it is refused, or has reached `max_worker_deaths`."""
+        if self.refusal and self.recovery:
+            if not self.acknowledged:
+                self.consumer.refuse(self.type, self.recovery, "signature_changed", self.refusal)
+                state.task_ready(self)
+                self.acknowledge()
+            return True
         return bool(super().revoked()) or (may_be_redelivered(self.message) and self.apply_death_cap())
 
     def apply_death_cap(self) -> bool:
@@ -569,9 +612,21 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         """Also return the queues that the worker has stopped consuming, because their tasks may still be running."""
         return list({queue.name: queue for queue in (*self.earlier_queues, *self.get_queues())}.values())
 
+    def refuse(self, task_name: str, recovery: Recovery, code: str, text: str) -> None:
+        """Report a recovery that this worker does not run. Its result and its workflow stay as they are."""
+        log.warning("Refused the recovery of %s[%s]: %s", task_name, recovery.task_id, text)
+        with _log_errors():
+            self.capture.add_refusal(task_name=task_name, token=recovery.token, code=code, text=text)
+
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
-        self.record(message, NotRegistered(str(exc.args[0])), decoded, reason=SourceReason.UNREGISTERED_TASK)
+        name, task_id = str(exc.args[0]), (decoded or message.headers).get("id")
+        recovery = Recovery.from_headers(message.headers, task_id)
+        if recovery and get_sent_parameters(message.headers, task_id):  # An earlier release had the task.
+            self.refuse(name, recovery, "unregistered_task", UNREGISTERED_REFUSAL.format(name))
+            message.ack_log_error(log, self.connection_errors)
+            return
+        self.record(message, NotRegistered(name), decoded, reason=SourceReason.UNREGISTERED_TASK)
         super().on_unknown_task(body, message, exc)
 
     def on_unknown_message(self, body: Any, message: Message) -> None:

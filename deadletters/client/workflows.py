@@ -31,8 +31,15 @@ def skips_workflow(message: Message) -> bool:
     return bool(recovery and not recovery.is_replacement and message.headers[WORKFLOW_SENT_HEADER] == task_id)
 
 
-def decode_without_workflow(message: Message) -> tuple[Any, Any, dict[str, Any]]:
-    """Return a new protocol 2 body. It lacks error callbacks too, which could undo the steps that have succeeded."""
+def decode_call(message: Message) -> tuple[Any, Any, dict[str, Any]]:
+    """Return a new protocol 2 body.
+
+    If the task skips its workflow, that includes the error callbacks, which could undo the steps that have succeeded.
+    """
     payload = loads(message.body, message.content_type, message.content_encoding, accept=message.accept)
-    args, kwargs = (payload.get("args", ()), payload.get("kwargs", {})) if isinstance(payload, dict) else payload[:2]
-    return args, kwargs, dict.fromkeys(["callbacks", "errbacks", "chain", "chord"])
+    if isinstance(payload, dict):
+        workflow = {key: payload.get(key) for key in ("callbacks", "errbacks", "chord")}
+        payload = payload.get("args", ()), payload.get("kwargs", {}), workflow
+    args, kwargs, workflow = payload
+    empty = dict.fromkeys(["callbacks", "errbacks", "chain", "chord"])
+    return args, kwargs, empty if skips_workflow(message) else empty | (workflow or {})

@@ -86,7 +86,7 @@ class ImportedMessage:
         headers: Values can be strings, bytes, numbers, booleans, None, datetimes, lists and dictionaries. Their types
             are preserved.
         properties: Any other values that redelivery needs. They are stored like headers.
-        parameters: The names of a task's positional arguments, such as "user, password, *rest". They are never sent.
+        parameters: The names of a task's positional arguments, such as "user, password, *rest".
         failure: The error, with any subjects and detail.
         reason: A `FailureReason`, or a `SourceReason` from `deadletters.common.failures.reasons`, which implies one.
         failed_at: An aware datetime. Defaults to the time of the import.

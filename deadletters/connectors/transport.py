@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, NamedTuple
 from uuid import UUID
 
+from deadletters.client.messages import CELERY_FORMAT, PARAMETERS_HEADER
 from deadletters.common import typed_json
 from deadletters.common.tokens import parse_token
 from deadletters.connectors import Redelivery
@@ -24,7 +25,11 @@ SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'id
              WHERE v.dead_letter_id = l.dead_letter_id AND v.version IN (1, l.edited_version)) END,
        l.origin ? 'route'
            AND (l.origin -> 'route' ? 'chosen' OR l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}'),
-       t.sent_at IS NOT NULL
+       t.sent_at IS NOT NULL,
+       CASE WHEN l.origin ->> 'message_format' = '{CELERY_FORMAT}' AND NOT t.by_position AND (
+                 SELECT (SELECT r.plan ->> 'by_position' FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id)
+                   FROM deadletters_recovery_items i WHERE i.item_id = t.item_id) IS DISTINCT FROM 'true'
+            THEN l.metadata ->> 'parameters' END
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t
  CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
@@ -48,6 +53,15 @@ class _Letter(NamedTuple):
     is_edited: bool
     is_rerouted: bool
     was_sent: bool
+    parameters: str | None
+
+    def add_parameters(self, headers: dict[str, Any]) -> dict[str, Any]:
+        """Add the names by which a worker binds the call to the stored headers. Both are `typed_json`."""
+        if not self.parameters:
+            return headers
+        if headers.keys() == {"$pairs"}:
+            return {"$pairs": [*headers["$pairs"], [PARAMETERS_HEADER, self.parameters]]}
+        return headers | {PARAMETERS_HEADER: self.parameters}
 
 
 def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:
@@ -88,7 +102,7 @@ class ConnectorTransport:
             destination=letter.destination,
             identity=json.loads(f'"{letter.identity}"') if letter.identity else None,
             body=bytes(letter.body),
-            headers=typed_json.decode(metadata["headers"]),
+            headers=typed_json.decode(letter.add_parameters(metadata["headers"])),
             properties=typed_json.decode(metadata["properties"]),
             is_edited=letter.is_edited,
             is_rerouted=letter.is_rerouted,

@@ -494,6 +494,7 @@ class RecoveryToken(models.Model):
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
         cycle: The delivery cycle that the recovery starts.
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
+        by_position: As in a run's plan, for a letter that was recovered on its own.
         sent_at: When the other system accepted the message, or it became unknown whether it has the message.
         failed_at: When the message last failed, by the source's clock if possible.
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
@@ -510,6 +511,7 @@ class RecoveryToken(models.Model):
     occurrence_number = models.IntegerField()
     edited_version = models.IntegerField(null=True)
     item_id = models.UUIDField(null=True)
+    by_position = models.BooleanField(db_default=False)
     issued_at = models.DateTimeField()
     sent_at = models.DateTimeField(null=True)
     failed_at = models.DateTimeField(null=True)

@@ -50,6 +50,7 @@ class Plan:
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
             holding it as a failure. Does not apply to tasks in `fail_on_logged_error`, or to `report_failure()`.
+        by_position: Send Celery tasks without their parameter names, so that workers neither bind nor refuse them.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -65,6 +66,7 @@ class Plan:
     include_held: bool = False
     skip_warned: bool = False
     accept_logged_errors: bool = False
+    by_position: bool = False
     starts_at: datetime | None = None
 
     def __post_init__(self) -> None:
@@ -80,7 +82,7 @@ class Plan:
             raise field_error("stop_share", _("must be more than 0 and at most 1"))
         _validate_integer("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
         _validate_integer("wait_seconds", self.wait_seconds, 0, MAX_WAIT_SECONDS)
-        for name in ("include_held", "skip_warned", "accept_logged_errors"):
+        for name in ("include_held", "skip_warned", "accept_logged_errors", "by_position"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
         if self.duplicates not in Duplicates.values:
@@ -155,6 +157,8 @@ class Plan:
             parts.append(_("skipping letters with warnings"))
         if self.accept_logged_errors:
             parts.append(_("accepting logged errors"))
+        if self.by_position:
+            parts.append(_("passing arguments by position"))
         return ", ".join(parts)
 
 

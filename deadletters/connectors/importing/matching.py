@@ -26,7 +26,7 @@ from uuid import UUID, uuid5
 
 from uuid_utils.compat import uuid7
 
-from deadletters.client.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER
+from deadletters.client.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER, get_sent_parameters
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
@@ -99,6 +99,8 @@ class Arrival(NamedTuple):
             )
         if task and task.name and task.name != message.type:
             message = replace(message, type=task.name)
+        if parameters := get_sent_parameters(message.headers, key):  # The worker's own names may not fit this body.
+            message = replace(message, parameters=parameters)
         names = [message.type, queue or None, *([message.variant] if message.variant else [])]
         digest = sha256(json.dumps(names).encode() + body).hexdigest()
         source_id = get_source_id(key) if key else uuid7()

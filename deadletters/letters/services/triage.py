@@ -65,6 +65,7 @@ def recover(
     row_version: int | None = None,
     destination: str = "",
     acknowledge_warnings: bool = False,
+    by_position: bool = False,
 ) -> RecoverResponse:
     """Send a letter's message back to its queue. A request that the letter's state rejects is audited too.
 
@@ -75,6 +76,7 @@ def recover(
         row_version: The version of the letter that the user saw.
         destination: First choose this queue. See `choose_destination`.
         acknowledge_warnings: The user has read the letter's warnings. Without it, a letter that has any is not sent.
+        by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
 
     Raises:
         PermissionDenied: The user may not recover letters.
@@ -96,6 +98,9 @@ def recover(
     else:
         result = RecoverResult(blocking_status or transitions.recover(letter.pk, actor.name) or "")
     after = {"outcome": str(result), **({"warnings": len(warnings)} if warnings else {})}
+    if by_position and result is RecoverResult.SENT:
+        letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(by_position=True)
+        after["by_position"] = True
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)
     if result is RecoverResult.HAS_WARNINGS:
         return RecoverResponse(result=result, warnings=warnings)

@@ -23,6 +23,7 @@ _PLAN_OPTIONS = (
     "include_held",
     "skip_warned",
     "accept_logged_errors",
+    "by_position",
     "starts_at",
 )
 
@@ -137,6 +138,12 @@ def add_plan_options(parser: ArgumentParser) -> None:
         action="store_true",
         default=None,
         help="close a letter as redelivered if its Celery task logs an error and returns",
+    )
+    group.add_argument(
+        "--by-position",
+        action="store_true",
+        default=None,
+        help="run Celery tasks even if their parameters have changed",
     )
     group.add_argument(
         "--starts-at",

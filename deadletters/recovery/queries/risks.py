@@ -17,7 +17,7 @@ from deadletters.connectors import ConnectorError
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.task_messages import MAX_LINKED_TASKS
-from deadletters.models import RecoveryRun, RecoveryStatus
+from deadletters.models import RecoveryRun, RecoveryStatus, SourceWorker
 from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import DESTINATION_SQL, TypeCount, query_items
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
@@ -170,6 +170,18 @@ def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
         for row in rows:
             if row.target in unconsumed:
                 counts[_Lane(OUTBOX, f"{source}: {row.target}")] += row.count
+    return _summarize(counts)
+
+
+def find_old_clients(type_counts: Sequence[TypeCount]) -> Affected:
+    """Find letters whose destination is consumed by a live worker that does not check signatures."""
+    workers = SourceWorker.objects.live().filter(source__in={row.source for row in type_counts})
+    old = workers.exclude(checks__contains=["signature"]).values_list("source", "destinations")
+    consumed = {(source, name) for source, names in old for name in names}
+    counts: Counter[_Lane] = Counter()
+    for row in type_counts:
+        if (row.source, row.target) in consumed:
+            counts[_Lane(OUTBOX, f"{row.source}: {row.target}")] += row.count
     return _summarize(counts)
 
 

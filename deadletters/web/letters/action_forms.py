@@ -115,6 +115,8 @@ class RecoverForm(SendingForm):
 
     action = ACTIONS["recover"]
 
+    by_position = forms.BooleanField(required=False)
+
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
         self.fields["digest"].required = bool(self.data.keys() - {"csrfmiddlewaretoken"})

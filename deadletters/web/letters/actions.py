@@ -59,7 +59,12 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
     if form.is_valid() if form.action.get_blocking_status(letter) else form.is_valid_and_current():
         has_seen_page = bool(form.cleaned_data["digest"])
-        response = services.recover(dead_letter_id=letter.pk, user=request.user, acknowledge_warnings=has_seen_page)
+        response = services.recover(
+            dead_letter_id=letter.pk,
+            user=request.user,
+            acknowledge_warnings=has_seen_page,
+            by_position=form.cleaned_data["by_position"],
+        )
         if response.is_sent:
             return _succeed(request, letter, describe_recovery(response))
         form.add_conflict(form.get_changes(), message=describe_recovery(response))

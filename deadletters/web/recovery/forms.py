@@ -60,6 +60,11 @@ class StartForm(VersionedActionForm):
         ),
         required=False,
     )
+    by_position = forms.BooleanField(
+        label=_("Recover by position"),
+        help_text=_("Celery tasks get their arguments in the stored order, even if their parameters have changed."),
+        required=False,
+    )
     count = forms.IntegerField(widget=forms.HiddenInput, required=False)
     reason = ReasonField()
 
@@ -155,7 +160,10 @@ class StartForm(VersionedActionForm):
             overrides["deadline_seconds"] = overrides.pop("deadline_minutes") * 60
         overrides["duplicates"] = self.cleaned_data["duplicates"] or Duplicates.SEQUENTIAL.value
         preset = (PRESETS | {"wait": Plan.for_waiting()})[self.cleaned_data["preset"] or "standard"]
-        choices = {name: self.cleaned_data[name] for name in ("include_held", "skip_warned", "accept_logged_errors")}
+        choices = {
+            name: self.cleaned_data[name]
+            for name in ("include_held", "skip_warned", "accept_logged_errors", "by_position")
+        }
         return replace(preset, **choices, **overrides)
 
 

@@ -14,7 +14,7 @@ app.set_default()
 if SETUP.is_remote and settings.PROJECT["captures"]:
     from deadletters.client import connect
 
-    connect(app, allow_pickle=True, **settings.CAPTURE_OPTIONS)
+    connect(app, **settings.CAPTURE_OPTIONS)
 
 if SETUP.instrumentation == "sentry":
     import sentry_sdk

@@ -123,6 +123,10 @@ def get_states(task_ids: list[str]) -> dict[str, str]:
     return {task_id: app.backend.get_state(task_id) for task_id in task_ids} if app.conf.result_backend else {}
 
 
+def get_errors(task_ids: list[str]) -> list[str]:
+    return [type(app.backend.get_result(task_id)).__name__ for task_id in task_ids]
+
+
 def count_bystander_messages() -> int:
     with app.connection_for_write() as broker:
         return len(list(iter(lambda: settings.BYSTANDER_QUEUE(broker.default_channel).get(no_ack=True), None)))

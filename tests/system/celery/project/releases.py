@@ -61,6 +61,15 @@ def inserted_with_session(session, user, site=None, news=False):
     inserted(user, site, news)
 
 
+def retry_with(**options):
+    def run(user, site=None, news=False):
+        if not app.current_worker_task.request.retries:
+            raise app.current_worker_task.retry(countdown=0, **options)
+        inserted(user, site, news)
+
+    return run
+
+
 def retry_once(function, **options):
     @wraps(function)
     def wrapper(*args, **kwargs):
@@ -96,6 +105,8 @@ release("deleted", original, None)
 release("find_user", find_user, find_user)
 release("acks_late", original, renamed, both={"acks_late": True})
 release("retried", original, retry_once(reordered))
+release("retried_with_args", original, retry_with(args=[7, None, True]))
+release("retried_with_kwargs", original, retry_with(kwargs={}))
 release("retried_elsewhere", original, retry_once(reordered, queue=f"{NAME}-other"))
 release("autoretried", original, reordered, after={"autoretry_for": [CardDeclined], "default_retry_delay": 0})
 release("locked", original, inserted, after={"base": Locking})

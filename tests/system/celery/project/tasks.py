@@ -16,7 +16,7 @@ from celery.exceptions import Ignore, Reject, Retry
 from celery.utils.log import get_task_logger
 from celery.worker.request import Request
 
-from deadletters.client import report_failure
+from deadletters import client
 from tests.system.celery.project.app import app
 from tests.system.celery.project.recording import ledger, record, record_body
 from tests.system.celery.project.settings import DIRECTORY, NAME
@@ -128,7 +128,7 @@ def catch(self, *args, reports=False):
             raise
         record("caught", self.request)
         if reports:
-            report_failure()
+            client.report_failure()
         else:
             get_task_logger(__name__).exception("The mail was not sent")
         time.sleep(0.05)  # Lets a neighbour run.

@@ -1,0 +1,160 @@
+"""The worker that recovers a task runs other code than the one in which it failed. See `project/releases.py`."""
+
+import subprocess
+from collections import defaultdict
+from zipfile import ZipFile
+
+import pytest
+from celery import group, signature
+
+from deadletters.filters.selection import Letters
+from deadletters.letters import services
+from deadletters.models import DeadLetter, RecoveryStatus, SourceWorker
+from deadletters.recovery.preview import build_preview
+from deadletters.recovery.services import prepare
+from tests.support.factories import create_user
+from tests.support.workers import ROOT, eventually
+from tests.system.celery.setups import Setup
+
+pytestmark = pytest.mark.slow
+
+HTTP = Setup("prefork", backend="redis", reporting="http")
+DIRECT = Setup("threads", version="oldest", backend="redis")
+OTHERS = [
+    Setup("gevent", "valkey", "newest", "redis", "sentry", "http"),
+    Setup("solo", "classic", "newest", "redis", "otel"),
+]
+VERSION_0_1_0 = "10e71619"
+
+INTENDED = [{"user": 7, "news": True}]
+BOUND = ["original", "inserted", "reordered", "keyword_only", "locked", "autoretried"]
+BOUND += ["retried", "retried_with_args", "retried_with_kwargs", "moved"]
+REFUSED = {
+    **dict.fromkeys(["renamed", "removed", "acks_late"], '"news"'),
+    "required": '"site"',
+    "injected": "base class",
+    "newly_injected": '"session"',
+    "deleted": "deleted",
+}
+"""What each refusal must mention."""
+
+
+@pytest.fixture
+def user(transactional_db):
+    return create_user("lea", "Leads")
+
+
+def get_letters():
+    return {letter.origin["identity"]: letter for letter in DeadLetter.objects.all()}
+
+
+def fail(deployment, names, **signatures):
+    """Make a letter of each task and each signature. Its name is also its ID."""
+    deployment.wait_until_ready()
+    signatures |= {name: signature(name, [7, True], link_error=signature("errback")) for name in names}
+    for task_id, each in signatures.items():
+        deployment.call("send_task", each.task, task_id, {"args": each.args, **each.options})
+    eventually(lambda: get_letters().keys() == signatures.keys(), "the failures are imported")
+    eventually(lambda: deployment.count("task_success") == len(names), "the error callbacks have run")
+    return get_letters()
+
+
+def recover(deployment, user, names, **options):
+    letters = get_letters()
+    for name in names:
+        assert services.recover(
+            dead_letter_id=letters[name].pk, user=user, acknowledge_warnings=True, **options
+        ).is_sent
+    deployment.call("publish_recoveries")
+    eventually(lambda: not DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING), "the recoveries end")
+    return get_letters()
+
+
+def get_calls(deployment, field="values"):
+    calls = defaultdict(list)
+    for record in deployment.ledger.read():
+        if record["event"] == "called":
+            calls[record["id"]].append(record[field])
+    return calls
+
+
+@pytest.mark.parametrize(
+    "setup", [HTTP, DIRECT, *(pytest.param(setup, marks=pytest.mark.exhaustive) for setup in OTHERS)], ids=str
+)
+def test_changed_task_gets_the_intended_call_or_none(deploy, user, setup):
+    deployment = deploy(setup, has_routes=True)
+    before = fail(
+        deployment,
+        [*BOUND, *REFUSED],
+        pickled=signature("reordered", [7, True], serializer="pickle", compression="gzip"),
+        chain=signature("find_user", chain=[signature("inserted", [True], task_id="step")]),
+        link=signature("find_user", link=group([signature("reordered", [7, True], immutable=True, task_id="member")])),
+        broken_chain=signature("find_user", chain=[signature("reordered", [True])]),
+    )
+    deployment.upgrade()
+    failed_again = ["reordered", "autoretried"]
+    letters = recover(deployment, user, failed_again)
+    for name in failed_again:
+        assert (letters[name].occurrence_count, letters[name].metadata) == (2, before[name].metadata)
+    deployment.fix()
+    services.choose_destination(dead_letter_id=before["moved"].pk, user=user, destination=f"{deployment.name}-other")
+
+    letters = recover(deployment, user, before)
+
+    calls = dict.fromkeys([*BOUND, "pickled", "step", "member"], INTENDED)
+    refused = REFUSED | {"broken_chain": "reordered"}
+    assert {name for name in letters if letters[name].recovery_status != RecoveryStatus.RECOVERED} == refused.keys()
+    eventually(lambda: get_calls(deployment).keys() >= calls.keys(), "the workflows continue")
+    assert get_calls(deployment) == calls
+    assert get_calls(deployment, "queue")["moved"] == [f"{deployment.name}-other"]
+    started = [record["id"] for record in deployment.ledger.read() if record["event"] == "started"]
+    for name, reason in refused.items():
+        assert reason in letters[name].refusal
+        assert letters[name].error_text == before[name].error_text
+        assert letters[name].get_warnings() == before[name].get_warnings()
+        assert started.count(name) == 1
+    assert set(deployment.call("get_errors", list(refused))) == {"CardDeclined"}
+
+    recover(deployment, user, ["renamed", "newly_injected"], by_position=True)
+
+    deployment.stop_worker()
+    assert get_calls(deployment) == calls | {"renamed": [{"user": 7, "mail": True}], "newly_injected": INTENDED}
+    errbacks = [record for record in deployment.ledger.read() if record.get("task") == "errback"]
+    assert len(errbacks) == len([*BOUND, *REFUSED, *failed_again])
+    assert deployment.count("received") == deployment.count("acknowledged")
+
+
+@pytest.mark.parametrize("setup", [HTTP, pytest.param(DIRECT, marks=pytest.mark.exhaustive)], ids=str)
+def test_each_worker_of_a_rolling_deployment_binds_the_call_for_itself(deploy, user, setup):
+    deployment = deploy(setup, has_routes=True)
+    letters = fail(deployment, ["retried_elsewhere", "reordered"])
+    deployment.call("cancel_consumer", f"{deployment.name}-default")
+    deployment.upgrade(is_rolling=True, CELERY_WORKER_QUEUES=f"{deployment.name}-default")
+    deployment.fix()
+
+    recover(deployment, user, letters)
+
+    assert get_calls(deployment) == dict.fromkeys(letters, INTENDED)
+    assert get_calls(deployment, "release") == {"retried_elsewhere": [1], "reordered": [2]}
+
+
+def test_worker_of_0_1_0_keeps_recovering_and_its_letters_are_checked_later(deploy, user, tmp_path):
+    archive, old = tmp_path / "old.zip", tmp_path / "old"
+    paths = [f"deadletters/{name}" for name in ("__init__.py", "client", "common")]
+    if subprocess.run(["git", "archive", "-o", archive, VERSION_0_1_0, *paths], cwd=ROOT, check=False).returncode:
+        pytest.skip("This test needs the Git history")
+    with ZipFile(archive) as files:
+        files.extractall(old)
+    deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}", "OLD_CLIENT": "1"})
+    letters = fail(deployment, ["original", "inserted", "renamed"])
+    run_id = prepare(user=user, scope=Letters(ids=[letters["inserted"].pk]))
+    assert "old_client" in {risk.key for risk in build_preview(run_id).risks}
+    deployment.fix()
+    recover(deployment, user, ["original"])
+
+    deployment.upgrade()
+
+    eventually(SourceWorker.objects.live().exists, "the new worker reports")
+    assert "old_client" not in {risk.key for risk in build_preview(run_id).risks}
+    assert recover(deployment, user, ["inserted", "renamed"])["renamed"].refusal
+    assert get_calls(deployment) == {"original": INTENDED, "inserted": INTENDED}
