@@ -134,7 +134,7 @@ def _as_text(value: object) -> str | None:
 
 
 def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:
-    """Yield the tasks that a request, or the options of a signature, link to."""
+    """Yield the tasks that a request, a signature or its options link to."""
     if not options:
         return
     if not isinstance(options, Mapping) or OMITTED in options:
@@ -142,7 +142,7 @@ def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:
         return
     for key in (*_WORKFLOW_KEYS, "link", "link_error"):
         yield from _find_in_signatures(options.get(key), "")
-    for key in ("headers", "stamps"):  # They become the headers and options of the next message.
+    for key in ("headers", "stamps", "options"):  # They become the headers and options of the next message.
         yield from _find_in_options(options.get(key))
     if isinstance(headers := options.get("headers"), dict) and "task" in headers:  # It replaces that message's task.
         yield from _find_in_signatures({"task": headers["task"]}, "")
@@ -163,11 +163,11 @@ def _find_in_signatures(value: Any, queue: str) -> Iterator[tuple[str, str]]:
                 yield from _find_in_signatures([kwargs.get(key) for key in ("tasks", "header", "body", OMITTED)], queue)
             elif kind and (kind, name) != ("chunks", "celery.chunks"):
                 yield _UNKNOWN
-            elif name.startswith("celery."):
-                yield from _find_in_built_in(name, kwargs, queue)
+            elif name.startswith("celery."):  # A chord can replace the arguments of a mutable signature.
+                yield from _find_in_built_in(name, kwargs if value.get("immutable") is True else None, queue)
             else:
                 yield name, queue
-            yield from _find_in_options(options)
+            yield from _find_in_options(value)  # A chord also takes its other keys as options.
         case _ if value:  # Celery makes a signature of much else, such as a bare name.
             yield _UNKNOWN
 
