@@ -167,7 +167,10 @@ class ResolveForm(GroupActionForm):
     fixed_in_generation = GroupTriageForm.copy_field(
         "fixed_in_generation",
         label=_("Fixed in build (optional)"),
-        help_text=_("Open letters are retried once all workers run this build. Without a build, they stay open."),
+        help_text=_(
+            "Open letters are retried once all workers run this build, unless they have a warning or a linked task"
+            " without an automatic policy. Without a build, they stay open."
+        ),
     )
 
     def get_changes(self) -> Mapping[str, object]:
