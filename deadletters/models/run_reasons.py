@@ -71,6 +71,7 @@ class ItemReason(models.TextChoices):
     # Identical calls.
     DUPLICATE = "duplicate", _("left open, because the run has not seen the newest identical call succeed")
     DUPLICATE_CLOSED = "duplicate_closed", _("closed as a duplicate, because the newest identical call succeeded")
+    DUPLICATE_DIFFERS = "duplicate_differs", _("left open, because the newest call had other parameter names")
     DUPLICATE_UNKNOWN = "duplicate_unknown", _("an identical call has no known outcome, and may still be running")
 
     # Runs with a JSON Patch.

@@ -14,6 +14,7 @@ from deadletters.core.timeouts import statement_timeout
 from deadletters.letters.actions import ACTIONS
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.models.run_reasons import ItemReason
+from deadletters.payloads.letters import PARAMETERS
 from deadletters.recovery import store
 from deadletters.recovery.plan import Plan
 from queues.db import execute, fetch_all
@@ -81,9 +82,18 @@ def close_older(run: RecoveryRun) -> int | None:
     with statement_timeout(LOCK_TIMEOUT_SECONDS):
         list(DeadLetter.objects.filter(pk__in=newest_ids).locked().values_list("pk"))
 
+    letters = DeadLetter.objects.filter(pk__in={*newest_ids, *newest_ids.values()})
+    parameters = dict(letters.values_list("pk", PARAMETERS))
+    different = {
+        item_id
+        for item_id, letter_id, newest_id in rows
+        if not _have_same_names(parameters.get(letter_id, ""), parameters.get(newest_id, ""))
+    }
+    run.items.filter(pk__in=different).update(reason=ItemReason.DUPLICATE_DIFFERS)
+
     closed: defaultdict[UUID, list[UUID]] = defaultdict(list)
     entries = []
-    params = {"items": item_ids, "include_held": False, "confirmed_at": run.confirmed_at}
+    params = {"items": list(set(item_ids) - different), "include_held": False, "confirmed_at": run.confirmed_at}
     for letter_id, reason in fetch_all(_DECIDE_SQL, params):
         if reason == ItemReason.DUPLICATE_CLOSED:
             newest_id = newest_ids[letter_id]
@@ -94,3 +104,9 @@ def close_older(run: RecoveryRun) -> int | None:
         DeadLetter.objects.filter(pk__in=letter_ids).update(**values, duplicate_of=newest_id)
     log.record_many(entries, actor=log.Actor(name=run.actor, id=run.actor_id), action="close_duplicate")
     return len(rows)
+
+
+def _have_same_names(first: str, second: str) -> bool:
+    """Return False if two releases named a position differently, so that equal arguments may be different calls."""
+    names = [parameters.partition(";")[0].split(", ") for parameters in (first, second)]
+    return all(one == other for one, other in zip(*names, strict=False) if one and other)

@@ -283,6 +283,15 @@ def test_held_and_changed_letters_are_not_closed(worker, operator, include_held,
     assert (finish(worker), get_statuses()) == ([], [HELD, HELD, OPEN, GIVEN_UP, *last_two])
 
 
+@pytest.mark.parametrize(("parameters", "status"), [("", GIVEN_UP), ("user", GIVEN_UP), ("site, user", OPEN)])
+def test_a_letter_whose_arguments_had_other_names_is_not_closed(worker, operator, parameters, status):
+    add(worker, "a", parameters=parameters), add(worker, "b", parameters="user, site")
+    run_id = start_run(operator, LETTERS, NEWEST)
+
+    assert (finish(worker), get_statuses()) == (["b"], [status, RECOVERED])
+    assert get_run(run_id).has_ended
+
+
 def test_a_closed_duplicate_links_to_the_letter_that_ran_until_it_is_reopened(page, worker, operator):
     older, newest = add(worker, "ab")
     run_id = services.prepare(user=operator, scope=LETTERS)
