@@ -11,6 +11,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple, Self
 from uuid import UUID, uuid4
 
+from django.db import transaction
 from django.db.models import Count, Exists, Min, OuterRef, Q, QuerySet, TextField, Value
 from django.db.models.fields.json import KT
 from django.db.models.functions import Coalesce, Now, Substr
@@ -40,6 +41,7 @@ MAX_CLAIM_BYTES = 8 * 1024 * 1024
 PATIENCE = timedelta(minutes=10)
 """How long a recovery is left to a live worker that does not acknowledge it, or to the silent workers of its broker."""
 RELEASE_DELAY = timedelta(seconds=3)
+REMOVED_MESSAGE = "The source was removed before a worker claimed the recovery."
 EXPIRED_MESSAGE = "The worker did not acknowledge the recovery. It may have been published, so it was not sent again."
 OUTCOMES = ("published", "unconfirmed", "released", "refused")
 
@@ -180,6 +182,13 @@ def end_abandoned(limit: int) -> int:
     return _end_rows(_get_rows().filter(is_removed | is_overtaken | is_expired), limit)
 
 
+@transaction.atomic
+def withdraw_unclaimed(source: str) -> None:
+    """Take back the recoveries that no worker of a source has claimed, and reopen their letters."""
+    unclaimed = _get_rows(source).filter(lease_token=None)
+    _end_rows(unclaimed, reason="The recovery was withdrawn when a token of the source was revoked.")
+
+
 def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str, Any]]:
     """Return the recoveries that no worker holds, as rows of `source`, `queue`, `count` and `oldest_at`."""
     rows = _get_rows(source).filter(Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
@@ -224,8 +233,11 @@ def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[
     ]
 
 
-def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
-    """Delete the rows that have been overtaken, and reopen the letters of the others."""
+def _end_rows(rows: QuerySet[Any], limit: int | None = None, *, reason: str = REMOVED_MESSAGE) -> int:
+    """Delete the rows that have been overtaken, and reopen the letters of the others.
+
+    `reason` becomes the refusal of the letters whose recovery has not been claimed.
+    """
     if not (message_ids := _lock(rows, limit)):
         return 0
     awaited = OutboxMessage.objects.filter(_is_awaited(), pk__in=message_ids)
@@ -237,7 +249,7 @@ def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
         elif claim_ids[delivery.row.message_id]:
             results.append(_end(delivery, EXPIRED_MESSAGE, is_claimed=True))
         else:
-            results.append(_end(delivery, "The source was removed before a worker claimed the recovery."))
+            results.append(_end(delivery, reason))
     record.write(results)
     return len(message_ids)
 

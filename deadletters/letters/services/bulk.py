@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_selection
 from deadletters.common.text import make_storable
+from deadletters.connectors.remote.claims import withdraw_unclaimed
 from deadletters.connectors.remote.services import revoke_tokens
 from deadletters.core.exceptions import field_error
 from deadletters.core.labels import get_label
@@ -139,6 +140,7 @@ def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason
     for start in range(0, len(ids), MAX_LETTERS):
         batch, comment = ids[start : start + MAX_LETTERS], reason or "A token of the source was revoked."
         held += bulk_triage(user=user, ids=batch, action="hold", reason=comment, description=f"source={name}").count
+    withdraw_unclaimed(name)  # Last, because a policy can send a letter until it is held.
     return revoked, held
 
 

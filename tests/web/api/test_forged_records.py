@@ -26,6 +26,7 @@ from deadletters.policies.simulate import Effect, PolicyChange, apply_change, si
 from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
 from queues.db import fetch_value
+from queues.models import OutboxMessage
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import get_text, select
@@ -210,6 +211,18 @@ def test_revoking_can_hold_the_letters_of_the_source(worker, signed_in, lea, hol
     assert worker.post("claims", {}).status_code == 401
     assert recover_by_policy(letter) == ("held" if holds else "sent")
     assert refreshed(other).recovery_status == RecoveryStatus.PENDING
+
+
+def test_holding_withdraws_the_recoveries_that_no_worker_has_claimed(worker, lea):
+    claimed, queued = (worker.fail(**task(task_id=task_id)) for task_id in "12")
+    assert recover_by_policy(claimed) == "sent"
+    assert len(worker.claim()) == 1
+    assert recover_by_policy(queued) == "sent"
+
+    bulk.revoke_and_hold(user=lea, name="billing")
+
+    assert OutboxMessage.objects.get().dead_letter_id == claimed.pk
+    assert refreshed(queued).recovery_status == RecoveryStatus.HELD
 
 
 def test_holding_needs_the_triage_permission(worker, signed_in):
