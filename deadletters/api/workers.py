@@ -64,6 +64,7 @@ _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id"], str),
     **dict.fromkeys(["destinations", "brokers", "warnings", "fail_on_logged_error", "checks"], list),
     **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence"], int),
+    "routes": dict,
     "task_counts": dict,
     "is_stopped": bool,
 }
@@ -210,6 +211,7 @@ class Heartbeat(serializers.Serializer):
     build = CharField(required=False, allow_blank=True)
     destinations = ListField(child=CharField(), required=False)
     brokers = ListField(child=CharField(), required=False)
+    routes = DictField(child=CharField(), required=False, help_text="The queue to which each task is routed.")
     spool_id = CharField(required=False, allow_blank=True)
     spooled = IntegerField(required=False)
     refused = IntegerField(required=False)
@@ -285,6 +287,8 @@ def _parse(
         raise ParseError(_("The body must be a JSON object."))
     try:
         fields = read_fields(values, types, required) | {name: read_uuid(values, name) for name in ids}
+        if not all(isinstance(queue, str) for queue in fields.get("routes", {}).values()):
+            raise ValidationError(_('"routes" must have a string for each task'))
         if fields.get("task_counts"):
             fields["task_counts"] = _read_counts(fields)
     except ValueError as error:

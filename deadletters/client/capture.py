@@ -37,11 +37,12 @@ from deadletters.client.messages import (
     find_queues,
     get_routing,
 )
+from deadletters.client.routes import list_routes
 from deadletters.client.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
 from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure, attribution
-from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
@@ -212,6 +213,8 @@ class Capture:
             # kombu has decompressed the body, unless that was the error.
             "compression": None if message.errors else headers.pop("compression", None),
             "time_limits": time_limits,
+            # A later release may be reporting the death.
+            "route": None if reason in DEATH_REASONS else list_routes(app).get(task_name),
         }
         if type(payload) is dict and type(payload.get("eta")) is str:  # Protocol 1.
             properties[ORIGINAL_PROPERTY]["eta"] = payload["eta"]

@@ -31,12 +31,16 @@ WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
 """The ID of a task whose workflow Celery has already continued. Its letter keeps this header for every recovery."""
 PARAMETERS_HEADER = "deadletters-parameters"
 """The parameter names for which the arguments of a recovered task were written. See `common.calls`."""
+REASON_HEADER = "deadletters-reason"
+"""The `SourceReason` of a recovered task's last failure. A dashboard that sends it also accepts refusals."""
 ORIGINAL_PROPERTY = "deadletters"
 """The key, among a letter's properties, of the facts about its message that are neither headers nor properties."""
 
 ARGUMENT_HEADERS = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
 """Celery logs these headers. They repeat the arguments as truncated text, in which secrets cannot be masked reliably,
 so they are not stored. Without a replacement, Celery would log arguments that the sender chose to hide."""
+
+TIME_LIMIT_FACTOR = 10
 
 # With quorum queues, Celery delays a task in a series of exchanges, and puts the delay in front of the routing key.
 _DELAY_EXCHANGE = "celery_delayed_"
@@ -58,6 +62,13 @@ def restart_task(
     eta = headers["eta"] if _is_past(headers.get("eta")) else None  # A task can read it as its scheduled time.
     fresh_start = {"retries": 0, "eta": eta, "expires": None, "timelimit": time_limits or [None, None]}
     return {**headers, **fresh_start, **ARGUMENT_HEADERS, RECOVERED_TASK_HEADER: task_id or headers.get("id")}
+
+
+def extend_time_limit(sent: Any, own: float | None) -> float | None:
+    """Return the limit for a task that has exceeded the sender's. It may hang, so the limit is never just removed."""
+    if not isinstance(sent, int | float):
+        return None
+    return own if own and own > sent else sent * TIME_LIMIT_FACTOR
 
 
 def _is_past(eta: Any) -> bool:

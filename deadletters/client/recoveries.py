@@ -1,6 +1,7 @@
 """Publish a recovered task with the settings of a Celery app."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from amqp.exceptions import ChannelError
 from celery import Celery
@@ -105,7 +106,8 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
     headers[TOKEN_HEADER] = message.token
     body = message.body
     if compression := original.get("compression"):
-        body, headers["compression"] = compress(body, compression)
+        with suppress(KeyError):  # Its library has been removed. Every worker reads an uncompressed body.
+            body, headers["compression"] = compress(body, compression)
     if not routes[0][0].name and original.get("routing", {}).get("exchange"):
         headers[ROUTING_HEADER] = original["routing"]
 

@@ -15,6 +15,7 @@ from kombu.entity import Queue
 from deadletters.client.brokers import describe_broker, get_broker_addresses
 from deadletters.client.capture import Capture
 from deadletters.client.recoveries import list_own_destinations
+from deadletters.client.routes import list_routes
 from deadletters.client.spool import Record, group_records
 
 if TYPE_CHECKING:
@@ -88,6 +89,7 @@ class Reporter(threading.Thread):
         super().__init__(name="deadletters-reporter", daemon=True)
         self.capture, self.spool, self.dashboard, self.worker = capture, capture.spool, dashboard, worker
         self.brokers = list(dict.fromkeys([*get_broker_addresses(worker.app), *capture.options.broker_aliases]))
+        self.routes = {task: queue for task, queue in list_routes(worker.app).items() if not capture.is_excluded(task)}
         self.worker_id = str(uuid4())
         self.stopping = threading.Event()
         self.problems: dict[str, None] = {}
@@ -216,6 +218,7 @@ class Reporter(threading.Thread):
             "name": self.worker.hostname,
             "build": self.capture.build,
             "destinations": list(list_own_destinations(self.worker.get_queues(), is_amqp=is_amqp)),
+            "routes": self.routes,
             "brokers": self.brokers,
             "spool_id": "" if self.spool.count_unwritten() else self.spool.read_id(),  # Memory is not handed on.
             "spooled": self.spool.waiting_count,

@@ -37,9 +37,12 @@ from deadletters.client.error_classes import name_classes
 from deadletters.client.messages import (
     EXPECTED_KEY,
     PARAMETERS_HEADER,
+    REASON_HEADER,
+    RECOVERED_TASK_HEADER,
     REDELIVERED_HEADER,
     ROUTING_HEADER,
     Recovery,
+    extend_time_limit,
     find_queues,
     get_sent_parameters,
     is_redelivered,
@@ -69,6 +72,14 @@ SIGNATURE_REFUSAL = (
 UNREGISTERED_REFUSAL = (
     "The worker has no task named {}. If the task was renamed, register it under its old name too. If it has moved "
     "to other workers, choose their queue."
+)
+REVOKED_REFUSAL = (
+    "The task was revoked before it started. Celery remembers that, by default for three hours or until all workers "
+    "have stopped. Recover the letter after that."
+)
+UNREADABLE_REFUSAL = (
+    "The worker can no longer read the message. Restore its serializer in accept_content, or the library or class "
+    "that it needs, until the letter is recovered. {}"
 )
 _CAUGHT_FAILURES = (SourceReason.ERROR_LOGGED, SourceReason.FAILURE_REPORTED)
 _MAX_CACHED_ROUTES = 1_000
@@ -161,8 +172,19 @@ class CapturingRequest(Request):  # type: ignore[misc]
         if self.recovery and isinstance(routing := self.request_dict.pop(ROUTING_HEADER, None), dict):
             self.delivery_info.update(routing)
         if self.recovery:
+            if self.request_dict.pop(REASON_HEADER, None) in _TIME_LIMITS.values() and not self.get_retries():
+                with _log_errors():
+                    self.extend_time_limits()
             self.request_dict.pop(PARAMETERS_HEADER, None)
             self.recovery = self.recovery._replace(parameters=self.parameters)
+
+    def extend_time_limits(self) -> None:
+        """Give a recovered task more time than its sender did, because no fix can change that option."""
+        options, (hard, soft) = self.consumer.pool.options, self.time_limits
+        self.time_limits = self.request_dict["timelimit"] = [
+            extend_time_limit(hard, self.task.time_limit or options.get("timeout")),
+            extend_time_limit(soft, self.task.soft_time_limit or options.get("soft_timeout")),
+        ]
 
     def bind_arguments(self, message: Message, task: Task, task_id: str | None) -> dict[str, Any]:
         """Return the options of a request that fit a recovered call to the task, or set `refusal`."""
@@ -376,7 +398,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
             self.count(outcome)
             if outcome.failure and capture.get_excluded_errors(self.recovery).intersection(outcome.error_classes):
                 outcome = self.outcome = Outcome(states.IGNORED)
-            if self.recovery and outcome.state in (states.IGNORED, states.REVOKED):
+            is_discarded = outcome.state == states.REVOKED and self.delivery is None and self.time_start is None
+            if self.recovery and is_discarded and REASON_HEADER in self.message.headers:
+                self.consumer.refuse(self.type, self.recovery, "revoked", REVOKED_REFUSAL)
+            elif self.recovery and outcome.state in (states.IGNORED, states.REVOKED):
                 # The letter would otherwise wait for a receipt that never comes.
                 verb = "raised Ignore" if outcome.state == states.IGNORED else "was revoked"
                 failure = Failure(message=f"The recovered task {verb}.")
@@ -622,7 +647,8 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.
         name, task_id = str(exc.args[0]), (decoded or message.headers).get("id")
         recovery = Recovery.from_headers(message.headers, task_id)
-        if recovery and get_sent_parameters(message.headers, task_id):  # An earlier release had the task.
+        was_registered = message.headers.get(REASON_HEADER) not in (None, SourceReason.UNREGISTERED_TASK)
+        if recovery and (was_registered or get_sent_parameters(message.headers, task_id)):
             self.refuse(name, recovery, "unregistered_task", UNREGISTERED_REFUSAL.format(name))
             message.ack_log_error(log, self.connection_errors)
             return
@@ -634,12 +660,25 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         super().on_unknown_message(body, message)
 
     def on_invalid_task(self, body: Any, message: Message, exc: Exception) -> None:
-        self.record(message, exc, body)
-        super().on_invalid_task(body, message, exc)
+        if not self.refuse_unreadable(message, exc):
+            self.record(message, exc, body)
+            super().on_invalid_task(body, message, exc)
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        self.record(message, exc, describe=describe_decode_error, is_rejected=False)
-        super().on_decode_error(message, exc)
+        if not self.refuse_unreadable(message, exc):
+            self.record(message, exc, describe=describe_decode_error, is_rejected=False)
+            super().on_decode_error(message, exc)
+
+    def refuse_unreadable(self, message: Message, error: Exception) -> bool:
+        """Refuse and remove a recovery that an earlier release could read. Return False for any other message."""
+        headers = message.headers or {}
+        recovery = Recovery.from_headers(headers, headers.get("id") or headers.get(RECOVERED_TASK_HEADER))
+        if not recovery or headers.get(REASON_HEADER) in (None, SourceReason.INVALID_MESSAGE):
+            return False
+        text = UNREADABLE_REFUSAL.format(describe_decode_error(error).message)
+        self.refuse(str(headers.get("task", "unknown")), recovery, "unreadable", text)
+        message.ack_log_error(log, self.connection_errors)
+        return True
 
     def record(
         self,

@@ -24,11 +24,12 @@ from deadletters.client.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
 from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
 from deadletters.client.spool import Record, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
-from deadletters.connectors import Batch, Connector, ConnectorError, Redelivery, SourceKind
+from deadletters.connectors import Batch, ConnectorError, Redelivery, SourceKind
 from deadletters.connectors.heartbeats import save_heartbeat
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
 from deadletters.connectors.running import save_running
+from deadletters.connectors.task_queues import WorkerConnector
 from queues.conf import conf
 from queues.core.outcomes import Terminal
 from queues.db import use_unpooled_connection
@@ -38,7 +39,7 @@ from queues.transports.kombu import borrow_publisher
 _OWN_TASKS = ("celery.", "deadletters.", "queues.")
 
 
-class CeleryConnector(Connector):
+class CeleryConnector(WorkerConnector):
     """Captures the failed tasks of every Celery worker that runs with these Django settings.
 
     Args:

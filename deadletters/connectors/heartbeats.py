@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from datetime import timedelta
+from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -9,6 +10,7 @@ from django.db import transaction
 from django.db.models import Case, F, When
 from django.db.models.functions import Now
 
+from deadletters.client.routes import MAX_ROUTES
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.connectors.importing.records import MAX_WARNINGS
@@ -36,6 +38,10 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     # Builds and destinations are compared with those of letters, so they are stored in the same way.
     "build": lambda build: excerpt(mask_tokens(build), MAX_BUILD_LENGTH),
     "destinations": lambda names: [excerpt(mask_tokens(name), 1_000) for name in names[:MAX_DESTINATIONS]],
+    "routes": lambda routes: {
+        excerpt(mask_tokens(task), MAX_TYPE_LENGTH): excerpt(mask_tokens(queue), 1_000)
+        for task, queue in islice(routes.items(), MAX_ROUTES)
+    },
     "brokers": lambda addresses: [_clean(address) for address in addresses[:MAX_BROKERS]],
     "warnings": lambda warnings: [_clean(warning) for warning in warnings[:MAX_WARNINGS]],
     **dict.fromkeys(["spooled", "refused", "dropped"], lambda count: min(max(count, 0), _MAX_COUNT)),

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, NamedTuple
 from uuid import UUID
 
-from deadletters.client.messages import CELERY_FORMAT, PARAMETERS_HEADER
+from deadletters.client.messages import CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
 from deadletters.common import typed_json
 from deadletters.common.tokens import parse_token
 from deadletters.connectors import Redelivery
@@ -18,7 +18,12 @@ from queues.transports.base import OutgoingMessage
 
 # An edited payload may be stored only as jsonb. "LATERAL (... LIMIT 1)" forces a lookup by key.
 _LETTERS_SQL = f"""
-SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'identity', l.metadata::text,
+SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'identity',
+       -- Without its original route, a worker of any version sends a task and its retries to the chosen queue.
+       CASE WHEN l.origin -> 'route' ? 'chosen' AND jsonb_typeof(l.metadata #> '{{properties, deadletters}}') = 'object'
+            THEN l.metadata #- '{{properties, exchange}}' #- '{{properties, routing_key}}'
+                            #- '{{properties, deadletters, routing}}'
+            ELSE l.metadata END::text,
        coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8')),
        CASE WHEN l.edited_version IS NULL THEN false ELSE (
             SELECT count(DISTINCT v.message_id) > 1 FROM deadletters_payload_versions v
@@ -29,7 +34,8 @@ SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'id
        CASE WHEN l.origin ->> 'message_format' = '{CELERY_FORMAT}' AND NOT t.by_position AND (
                  SELECT (SELECT r.plan ->> 'by_position' FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id)
                    FROM deadletters_recovery_items i WHERE i.item_id = t.item_id) IS DISTINCT FROM 'true'
-            THEN l.metadata ->> 'parameters' END
+            THEN l.metadata ->> 'parameters' END,
+       CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.source_reason END
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t
  CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
@@ -54,14 +60,15 @@ class _Letter(NamedTuple):
     is_rerouted: bool
     was_sent: bool
     parameters: str | None
+    reason: str | None
 
-    def add_parameters(self, headers: dict[str, Any]) -> dict[str, Any]:
-        """Add the names by which a worker binds the call to the stored headers. Both are `typed_json`."""
-        if not self.parameters:
-            return headers
+    def add_headers(self, headers: dict[str, Any]) -> dict[str, Any]:
+        """Add what a Celery worker must know about the letter to the stored headers. Both are `typed_json`."""
+        facts = {PARAMETERS_HEADER: self.parameters, REASON_HEADER: self.reason}
+        added = {name: value for name, value in facts.items() if value}
         if headers.keys() == {"$pairs"}:
-            return {"$pairs": [*headers["$pairs"], [PARAMETERS_HEADER, self.parameters]]}
-        return headers | {PARAMETERS_HEADER: self.parameters}
+            return {"$pairs": [*headers["$pairs"], *map(list, added.items())]}
+        return headers | added
 
 
 def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[Any, int], UUID]:
@@ -102,7 +109,7 @@ class ConnectorTransport:
             destination=letter.destination,
             identity=json.loads(f'"{letter.identity}"') if letter.identity else None,
             body=bytes(letter.body),
-            headers=typed_json.decode(letter.add_parameters(metadata["headers"])),
+            headers=typed_json.decode(letter.add_headers(metadata["headers"])),
             properties=typed_json.decode(metadata["properties"]),
             is_edited=letter.is_edited,
             is_rerouted=letter.is_rerouted,

@@ -10,8 +10,7 @@ from django.db.models import Count, Exists, F, Max, Min, OuterRef, Q, Sum, Windo
 from django.db.models.functions import Now, RowNumber
 
 from deadletters.connectors.base import Connector
-from deadletters.connectors.celery import CeleryConnector
-from deadletters.connectors.remote.connector import RemoteConnector
+from deadletters.connectors.task_queues import WorkerConnector
 from deadletters.models import SourceWorker
 from deadletters.models.sources import IS_LIVE
 
@@ -60,7 +59,7 @@ class WorkerSummary:
 
 def has_workers(connector: Connector | None) -> bool:
     """Return True if a connector's failures come from workers that send heartbeats."""
-    return isinstance(connector, CeleryConnector | RemoteConnector)
+    return isinstance(connector, WorkerConnector)
 
 
 def summarize_workers() -> Mapping[str, WorkerSummary]:

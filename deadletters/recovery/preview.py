@@ -68,11 +68,15 @@ _RISK_LABELS = {
         gettext_noop("Start a consumer, or choose another destination."),
     ),
     "exchange": (gettext_noop("The exchange changes"), DEFAULT_EXCHANGE_NOTICE),
+    "moved": (
+        gettext_noop("Their task is now routed elsewhere"),
+        gettext_noop("Recovery does not follow a new route, unless you choose its queue as the destination:"),
+    ),
     "old_client": (
-        gettext_noop("A worker has an older client"),
+        gettext_noop("A worker cannot check signatures or routes"),
         gettext_noop(
-            "It cannot check signatures, so it passes arguments by position even if a task's parameters have changed. "
-            "It also publishes a pickle without “allow_pickle”. Upgrade its client."
+            "Its client passes arguments by position even if the parameters have changed, does not report where tasks "
+            "are routed now, keeps the sender's time limits, and publishes pickles without allow_pickle. Upgrade it."
         ),
     ),
     "paused": (gettext_noop("Paused"), gettext_noop("The messages will wait for their queue to be resumed.")),
@@ -189,6 +193,7 @@ def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -
         "warnings": risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
         "exchange": _load(risks.find_exchange_changes, run_id),
         "paused": _load(risks.find_paused, type_counts, now),
+        "moved": _load(risks.find_moved, run_id, type_counts),
         "old_client": _load(risks.find_old_clients, type_counts),
         "unreachable": _load(risks.find_unreachable, type_counts),
         "unclaimed": _load(risks.find_unclaimed, type_counts),

@@ -10,7 +10,7 @@ from uuid import uuid5
 
 from uuid_utils.compat import uuid7
 
-from deadletters.client.messages import PARAMETERS_HEADER
+from deadletters.client.messages import PARAMETERS_HEADER, REASON_HEADER
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
@@ -115,7 +115,11 @@ class RowBuilder:
             event_data = build_placeholder(len(message.body))
             if isinstance(message.decoded, dict | list):
                 worker_view = json.dumps(build_view(message.decoded, _REPORTED_LIMITS).value, ensure_ascii=False)
-        headers = {key: value for key, value in message.headers.items() if key not in (TOKEN_HEADER, PARAMETERS_HEADER)}
+        headers = {
+            key: value
+            for key, value in message.headers.items()
+            if key not in (TOKEN_HEADER, PARAMETERS_HEADER, REASON_HEADER)
+        }
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
         if parameters := get_parameters({"parameters": message.parameters}):
             metadata["parameters"] = parameters

@@ -122,7 +122,7 @@ def claim(
                 "id": json.loads(f'"{letter.identity}"') if letter.identity else None,
                 "destination": letter.destination,
                 "body_base64": b64encode(letter.body).decode(),
-                "headers": letter.add_parameters(metadata["headers"]),
+                "headers": letter.add_headers(metadata["headers"]),
                 "properties": metadata["properties"],
                 "is_edited": letter.is_edited,
             }

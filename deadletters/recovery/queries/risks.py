@@ -17,6 +17,7 @@ from deadletters.connectors import ConnectorError
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.connectors.task_messages import MAX_LINKED_TASKS
+from deadletters.connectors.task_queues import FAILED_ROUTE_SQL, load_routes
 from deadletters.models import RecoveryRun, RecoveryStatus, SourceWorker
 from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import DESTINATION_SQL, TypeCount, query_items
@@ -173,14 +174,30 @@ def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
     return _summarize(counts)
 
 
+def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
+    """Find letters whose task is now routed to another queue than their destination, and name those queues."""
+    routes = load_routes({row.source for row in type_counts})
+    moved: dict[str, dict[str, str]] = {}
+    for row in type_counts:
+        if (queue := routes.get((row.source, row.type), row.target)) != row.target:
+            moved.setdefault(row.source, {})[row.type] = queue
+    sql = f"""
+        SELECT queue, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         CROSS JOIN LATERAL (SELECT %(moved)s::jsonb -> l.source_table ->> l.message_type) AS moved(queue)
+         WHERE %(has_moved)s AND queue <> {DESTINATION_SQL} AND queue IS DISTINCT FROM {FAILED_ROUTE_SQL}
+         GROUP BY 1 ORDER BY 2 DESC, 1
+    """  # noqa: S608 - built from constants
+    rows = query_items(sql, run_id, moved=json.dumps(moved), has_moved=bool(moved))
+    return Affected(count=sum(count for _, count in rows), names=[queue for queue, _ in rows[:MAX_NAMES]])
+
+
 def find_old_clients(type_counts: Sequence[TypeCount]) -> Affected:
-    """Find letters whose destination is consumed by a live worker that does not check signatures."""
+    """Find letters of sources with a live worker that does not check signatures or report routes."""
     workers = SourceWorker.objects.live().filter(source__in={row.source for row in type_counts})
-    old = workers.exclude(checks__contains=["signature"]).values_list("source", "destinations")
-    consumed = {(source, name) for source, names in old for name in names}
+    old = set(workers.exclude(checks__contains=["signature"]).values_list("source", flat=True))
     counts: Counter[_Lane] = Counter()
     for row in type_counts:
-        if (row.source, row.target) in consumed:
+        if row.source in old:
             counts[_Lane(OUTBOX, f"{row.source}: {row.target}")] += row.count
     return _summarize(counts)
 

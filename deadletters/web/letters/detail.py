@@ -17,7 +17,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.audit.log import authorize
 from deadletters.common.calls import read_arguments
-from deadletters.connectors import destinations
+from deadletters.connectors import destinations, task_queues
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.labels import display_name
@@ -205,6 +205,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     }
     if letter.is_routable and ACTIONS["recover"].applies_to(letter):
         context |= {"shows_destination": True, "destination_notices": destinations.get_notices(letter)}
+        context["new_route"] = letter.is_celery_task and task_queues.find_new_route(letter)
     if (filters := _get_list_filter(request)) is not None:
         context["list_filter"] = filters
         context["filter_objects"] = filter_objects.get_filter_objects(filters)

@@ -158,3 +158,39 @@ def test_worker_of_0_1_0_keeps_recovering_and_its_letters_are_checked_later(depl
     assert "old_client" not in {risk.key for risk in build_preview(run_id).risks}
     assert recover(deployment, user, ["inserted", "renamed"])["renamed"].refusal
     assert get_calls(deployment) == {"original": INTENDED, "inserted": INTENDED}
+
+
+@pytest.mark.parametrize("setup", [HTTP, pytest.param(DIRECT, marks=pytest.mark.exhaustive)], ids=str)
+def test_no_route_or_option_of_the_first_release_is_a_dead_end(deploy, user, setup):
+    deployment = deploy(setup, has_routes=True)
+    default, other = f"{deployment.name}-default", f"{deployment.name}-other"
+    before = fail(
+        deployment,
+        ["moved"],
+        retried=signature("moved_and_retried", [7, True], queue=f"{deployment.name}-orders", routing_key="order.new"),
+        own_limit=signature("raised_limit", [7], soft_time_limit=50),
+        sender_limit=signature("raised_limit", [7], soft_time_limit=60),
+        only_limit=signature("no_limit", [7], soft_time_limit=40, expires=600),
+        msgpack=signature("original", [7, True], serializer="msgpack"),
+        revoked=signature("original", [7, True]),
+    )
+    deployment.upgrade(CELERY_WORKER_QUEUES=other, ONLY_JSON="1")
+    deployment.fix()
+    deployment.call("revoke", "revoked")
+    eventually(SourceWorker.objects.live().exists, "the new worker reports")
+
+    run_id = prepare(user=user, scope=Letters(ids=[letter.pk for letter in before.values()]))
+    risks = {risk.key: risk for risk in build_preview(run_id).risks}
+    assert (risks["unclaimed"].count, risks["moved"].count, risks["moved"].names) == (len(before), 2, [other])
+    assert get_letters()["moved"].destination == default
+    for letter in before.values():
+        services.choose_destination(dead_letter_id=letter.pk, user=user, destination=other)
+
+    letters = recover(deployment, user, before)
+
+    limits = {"own_limit": None, "sender_limit": 70, "only_limit": 400}
+    calls = {name: [{"limits": [None, limit]}] for name, limit in limits.items()}
+    assert get_calls(deployment) == calls | {"moved": INTENDED, "retried": INTENDED}
+    for name, reason in {"msgpack": "accept_content", "revoked": "revoked"}.items():
+        assert reason in letters[name].refusal
+        assert (letters[name].error_text, letters[name].get_warnings()) == (before[name].error_text, [])

@@ -233,10 +233,11 @@ def test_tasks_that_end_without_an_error_are_not_left_waiting(deploy):
     assert [project.recover(task_id).recovery_status for task_id in (expired, dropped)] == [
         RecoveryStatus.RECOVERED
     ] * 2
-    for task_id, text in ((revoked, "was revoked"), (ignored, "raised Ignore")):
-        letter = project.recover(task_id)
-        assert (letter.recovery_status, text in letter.error_text) == (RecoveryStatus.PENDING, True)
-        assert letter.origin["warnings"]
+    letter = project.recover(revoked)
+    assert (letter.recovery_status, letter.refusal_code) == (RecoveryStatus.PENDING, "revoked")
+    letter = project.recover(ignored)
+    assert (letter.recovery_status, "raised Ignore" in letter.error_text) == (RecoveryStatus.PENDING, True)
+    assert letter.origin["warnings"]
 
 
 def test_the_workflow_that_replaces_a_recovered_task_decides_its_outcome(deploy):  # 7596

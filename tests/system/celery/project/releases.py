@@ -3,6 +3,7 @@
 from functools import wraps
 
 from celery import Task
+from celery.exceptions import SoftTimeLimitExceeded
 
 from tests.system.celery.project.app import app
 from tests.system.celery.project.recording import ledger
@@ -94,6 +95,13 @@ class Injecting(Task):
         return super().__call__("session", *args, **kwargs)
 
 
+def record_limits(user, news=False):
+    request = app.current_worker_task.request
+    if RELEASE == 1:
+        raise SoftTimeLimitExceeded
+    work(limits=list(request.timelimit))
+
+
 def find_user():
     fail_until_fixed()
     return 7
@@ -113,3 +121,6 @@ release("locked", original, inserted, after={"base": Locking})
 release("injected", with_session, inserted_with_session, both={"base": Injecting})
 release("newly_injected", original, with_session, after={"base": Injecting})
 release("moved", original, inserted, after={"queue": f"{NAME}-other"})
+release("moved_and_retried", original, retry_once(inserted), after={"queue": f"{NAME}-other"})
+release("raised_limit", record_limits, record_limits, before={"soft_time_limit": 50}, after={"soft_time_limit": 70})
+release("no_limit", record_limits, record_limits)

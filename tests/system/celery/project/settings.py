@@ -92,3 +92,5 @@ BYSTANDER_QUEUE = _build_queue("bystander", _TOPIC, "*.audited")
 """Belongs to another service, which must not receive a task again because this project recovers it."""
 
 globals().update({name: value for name, value in PROJECT["changes"].items() if name.isupper()})
+if "ONLY_JSON" in os.environ:
+    CELERY_ACCEPT_CONTENT = ["json"]

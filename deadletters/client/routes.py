@@ -1,0 +1,32 @@
+"""Find the queue to which an app's current code sends each task."""
+
+from contextlib import suppress
+from functools import cache
+
+from celery import Celery, Task
+
+from deadletters.client.messages import route
+
+MAX_ROUTES = 2_000
+
+
+@cache
+def list_routes(app: Celery) -> dict[str, str]:
+    """Return queues by task name. A task is left out if its router needs arguments, or reaches several queues."""
+    routes = {}
+    for name in sorted(name for name in app.tasks if not name.startswith("celery."))[:MAX_ROUTES]:
+        with suppress(Exception):  # A router is the application's code.
+            routes[name] = _find_queue(app, app.tasks[name])
+    return routes
+
+
+def _find_queue(app: Celery, task: Task) -> str:
+    # Router.route() would add a missing queue to the app, and the worker could then start to consume it.
+    found = app.amqp.router.lookup_route(task.name, (), {}, {}, task) or {}
+    options = {"queue": found} if isinstance(found, str) else found
+    queue, exchange, key = (
+        getattr(task, name, None) or options.get(name) for name in ("queue", "exchange", "routing_key")
+    )
+    if not queue and (exchange or key):
+        (queue,) = route(app.amqp.queues.values(), getattr(exchange, "name", exchange), key or "")
+    return str(getattr(queue, "name", queue) or app.conf.task_default_queue)
