@@ -133,10 +133,18 @@ def has_error_returned(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
     """Return True if letters that failed with their old error reach the failure limit of a run that can wait.
 
     The limit is also applied to the latest outcomes alone. Otherwise the successes of a long run would hide the error.
+    A policy also waits for its last few letters if the error is intermittent: a letter has returned and then succeeded.
     """
-    if not (run.wait_ends_at and plan.stop_failures and counts.failed >= plan.stop_failures):
+    if not (run.wait_ends_at and plan.stop_failures and counts.failed):
         return False
     outcomes = run.items.filter(sent_at__gte=run.restarted_at, ended_at__isnull=False).exclude(state=ItemState.SKIPPED)
+    if counts.failed < plan.stop_failures:
+        return (
+            run.kind == RunKind.SCHEDULE
+            and not (counts.waiting or counts.in_flight)
+            and outcomes.filter(state=ItemState.FAILED_AGAIN).exists()
+            and run.items.filter(state=ItemState.RECOVERED, return_count__gt=0).exists()
+        )
     size = min(round(plan.stop_failures / plan.stop_share), counts.completed)
     latest = list(outcomes.order_by("-ended_at").values_list("state", flat=True)[:size])
     if latest.count(ItemState.FAILED_AGAIN) >= plan.stop_failures:

@@ -5,6 +5,7 @@ To compare versions, run this file from the root of another checkout: `PYTHONPAT
 
 import json
 import sys
+import time
 from typing import Any
 
 from django.test import override_settings
@@ -50,8 +51,10 @@ def celery_preview(bench: Bench) -> None:
         worker.send(*(failure(**build_task(number)) for number in numbers[start : start + BATCH_SIZE]))
     update_groups()
     execute("VACUUM ANALYZE")
+    started = time.monotonic()
     run_id = services.prepare(user=User.objects.create_superuser("bench"), scope=Matching(filters=LetterFilter()))
-    bench.report("select", "ms", [Sample(timed(lambda: dispatch_runs(600)) * 1_000)])
+    dispatch_runs(600)
+    bench.report("select", "ms", [Sample((time.monotonic() - started) * 1_000)])
     assert count_waiting(run_id) == len(numbers)
     execute("VACUUM ANALYZE")
     worker.beat()

@@ -135,7 +135,7 @@ def test_steady_bad_letters_do_not_starve_a_good_one_that_has_been_tried(service
 
 
 def test_good_letters_survive_hours_of_outage_and_then_flapping(service):
-    good = service.fail("good", 30)
+    good = service.fail("good", 18)
     service.is_up = lambda: False
     service.run(steps=8, seconds=1800)
     for _ in range(8):
