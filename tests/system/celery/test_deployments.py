@@ -2,6 +2,7 @@
 
 import subprocess
 from collections import defaultdict
+from uuid import uuid4
 from zipfile import ZipFile
 
 import pytest
@@ -82,14 +83,15 @@ def get_calls(deployment, field="values"):
     "setup", [HTTP, DIRECT, *(pytest.param(setup, marks=pytest.mark.exhaustive) for setup in OTHERS)], ids=str
 )
 def test_changed_task_gets_the_intended_call_or_none(deploy, user, setup):
-    deployment = deploy(setup, has_routes=True)
+    backend_options = {"global_keyprefix": uuid4().hex}  # Other tests have results with the same task IDs.
+    deployment = deploy(setup, has_routes=True, CELERY_RESULT_BACKEND_TRANSPORT_OPTIONS=backend_options)
     before = fail(
         deployment,
         [*BOUND, *REFUSED],
         pickled=signature("reordered", [7, True], serializer="pickle", compression="gzip"),
         chain=signature("find_user", chain=[signature("inserted", [True], task_id="step")]),
         link=signature("find_user", link=group([signature("reordered", [7, True], immutable=True, task_id="member")])),
-        broken_chain=signature("find_user", chain=[signature("reordered", [True])]),
+        broken_chain=signature("find_user", chain=[signature("reordered", [True], task_id="unreached")]),
     )
     deployment.upgrade()
     failed_again = ["reordered", "autoretried"]
