@@ -21,6 +21,9 @@ from deadletters.common.publisher import Publisher
 from deadletters.common.redelivery import Redelivery, remove_failure_headers
 from deadletters.common.tokens import TOKEN_HEADER
 
+BURST_SECONDS = 0.002
+"""In a burst, the previous confirmation shows that the connection works, which halves the round trips."""
+
 _DROPPED_HEADERS = ("CC", "BCC", "x-deduplication-header", "redelivered")
 _DROPPED_PROPERTIES = ("expiration", "DelaySeconds", "MessageDeduplicationId")
 _ADVICE = "Correct that, or choose another destination."
@@ -113,7 +116,14 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
 
     for number, (exchange, key) in enumerate(routes):
         try:
-            publisher.send(body, exchange=exchange, routing_key=key, headers=dict(headers), properties=properties)
+            publisher.send(
+                body,
+                exchange=exchange,
+                routing_key=key,
+                headers=dict(headers),
+                properties=properties,
+                trust_seconds=BURST_SECONDS,
+            )
         except Exception as error:
             if number:
                 raise PublishUnconfirmed(f"The task was sent to only some of its queues: {error}") from error

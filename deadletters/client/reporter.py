@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__package__)
 
 POLL_SECONDS = 0.5
+IDLE_CHECK_SECONDS = 0.05
 HEARTBEAT_SECONDS = 20
 RETRY_SECONDS = 5
 JOURNAL_SECONDS = 2
@@ -56,7 +57,7 @@ class Dashboard(Protocol):
     """Where a worker's records go: a database, or an HTTP API. The methods raise `DashboardError`."""
 
     gather_seconds: float
-    """How long the outcomes of recoveries gather into a batch."""
+    """The longest time for which the outcomes of recoveries gather into a batch."""
 
     def send_heartbeat(self, status: Status) -> None: ...
 
@@ -78,6 +79,8 @@ class Worker(Protocol):
     deliveries: "Deliveries"
 
     def get_queues(self) -> Sequence[Queue]: ...
+
+    def is_idle(self) -> bool: ...
 
     def has_lost_broker(self) -> bool: ...
 
@@ -147,7 +150,14 @@ class Reporter(threading.Thread):
                     log.warning("Reporting to the dashboard works again.")
                     self.problems, self.next_heartbeat = {}, 0
                 if self.capture.wakeup.wait(min(POLL_SECONDS, max(self.next_recovery - time.monotonic(), 0))):
-                    self.stopping.wait(self.dashboard.gather_seconds)
+                    self.gather_outcomes()
+
+    def gather_outcomes(self) -> None:
+        """Wait for more outcomes until the worker is idle or a claim is due. A run needs them to send more letters."""
+        deadline = min(time.monotonic() + self.dashboard.gather_seconds, self.next_recovery)
+        while time.monotonic() < deadline:
+            if self.stopping.wait(IDLE_CHECK_SECONDS) or self.worker.is_idle():
+                return
 
     def communicate(self, *, is_last_pass: bool) -> bool:
         """Send whatever is due. Return True once the dashboard knows that the worker has stopped."""

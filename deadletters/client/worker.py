@@ -612,6 +612,9 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             self.queues = consumer.queues
         return self.queues or list(self.app.amqp.queues.consume_from.values())
 
+    def is_idle(self) -> bool:
+        return not state.reserved_requests  # This includes the running tasks.
+
     def has_lost_broker(self) -> bool:
         return self.connection is None and self.blueprint.state == bootsteps.RUN
 

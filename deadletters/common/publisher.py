@@ -6,6 +6,7 @@ Publishing has two steps, so that a failure shows whether the broker may have th
 2. Send the message once and wait for the reply. A missing reply raises `PublishUnconfirmed`.
 """
 
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -34,6 +35,7 @@ class Publisher:
         self._is_amqp = self.connection.transport.driver_type == "amqp"
         self._channel: Any = None
         self._was_returned = False
+        self._confirmed_at = 0.0
 
     def send(
         self,
@@ -44,10 +46,12 @@ class Publisher:
         headers: dict[str, Any],
         properties: Mapping[str, Any],
         must_be_declared: bool = False,
+        trust_seconds: float = 0,
     ) -> None:
         """Send exactly these headers and properties.
 
-        With `must_be_declared`, Redis also counts a queue as missing unless `is_declared` finds it.
+        With `must_be_declared`, Redis also counts a queue as missing unless `is_declared` finds it. For
+        `trust_seconds` after a confirmation, neither the connection nor the queue is verified again.
 
         Raises:
             NotReady: The broker is unreachable, full or read-only.
@@ -57,7 +61,8 @@ class Publisher:
         """
         if self._is_amqp:
             _check_amqp_limits(routing_key, headers)
-        if not self._prepare(routing_key) and must_be_declared:
+        is_verified = self._channel is not None and time.monotonic() - self._confirmed_at < trust_seconds
+        if not is_verified and not self._prepare(routing_key) and must_be_declared:
             raise DestinationMissing(routing_key)  # Redis would create a list that nothing consumes.
         if exchange.name and not self._is_amqp:  # The client routes the message, so it must know the type.
             self._channel.exchange_declare(exchange.name, exchange.type)
@@ -80,6 +85,7 @@ class Publisher:
             if isinstance(exc, (OSError, *self.connection.connection_errors)):
                 raise PublishUnconfirmed(f"The broker did not confirm the message: {exc}") from exc
             raise
+        self._confirmed_at = time.monotonic()
         if self._was_returned:
             raise DestinationMissing(routing_key)
 

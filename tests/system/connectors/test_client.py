@@ -129,6 +129,9 @@ class Service:
     def get_queues(self):
         return [self.queue]
 
+    def is_idle(self):
+        return True
+
     def has_lost_broker(self):
         return False
 

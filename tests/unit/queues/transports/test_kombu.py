@@ -144,3 +144,16 @@ def test_queue_option_overrides_destination(queue):
     KombuTransport(url=URL, queue=queue.name).publish(build_outgoing("anything"))
 
     assert queue.get(no_ack=True) is not None
+
+
+@pytest.mark.parametrize(("trust_seconds", "checks"), [(0, 3), (3600, 1)])
+def test_recent_confirmation_replaces_the_check_of_the_connection(queue, trust_seconds, checks):
+    options = {"exchange": Exchange(""), "routing_key": queue.name, "headers": {}, "properties": {}}
+    with (
+        kombu.borrow_publisher(queue.name, lambda: Connection(URL)) as publisher,
+        mock.patch.object(Channel, "get_table", return_value=[]) as check,
+    ):
+        for _ in range(3):
+            publisher.send(b"{}", trust_seconds=trust_seconds, **options)
+
+    assert check.call_count == checks
