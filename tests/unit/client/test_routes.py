@@ -11,6 +11,7 @@ def render():
     pass
 
 
+@pytest.mark.filterwarnings("ignore::celery.exceptions.CDeprecationWarning")  # For the task attribute "queue".
 @pytest.mark.parametrize(
     ("routes", "options", "queue"),
     [
