@@ -31,7 +31,8 @@ def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any]) -> Sequen
     note_ids = on_letters.values("newest").union(
         Note.objects.filter(group__in=groups).values("pk"), Note.objects.filter(subject_key__in=subjects).values("pk")
     )
-    subject = DeadLetterSubject.objects.filter(subject_key=OuterRef("subject_key"))
+    # Without the order of the index, PostgreSQL expects an early match and scans the whole table for each note.
+    subject = DeadLetterSubject.objects.filter(subject_key=OuterRef("subject_key")).order_by("dead_letter_id")
     newest_first = [F("written_at").desc(), F("pk").desc()]
     notes = Note.objects.filter(pk__in=note_ids).annotate(
         subject_type=Subquery(subject.values("type")[:1]),

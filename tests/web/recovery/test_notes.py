@@ -2,13 +2,16 @@
 
 from io import StringIO
 from secrets import token_hex
+from uuid import uuid4
 
 import pytest
 from django.core.management import call_command
-from django.db import OperationalError
+from django.db import OperationalError, connection
+from django.test.utils import CaptureQueriesContext
 
 from deadletters.groups import rollup
-from deadletters.models import Note, RecoveryStatus
+from deadletters.letters.queries.notes import get_related_notes
+from deadletters.models import DeadLetterSubject, Note, RecoveryStatus
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import get_letter_group
 from tests.support.html import HTMX, get_text, select, select_one
@@ -104,3 +107,21 @@ def test_row_of_the_list_does_not_recover_past_a_colleagues_note(page, target):
     assert "colleague" in get_text(select_one(response, "[role=alert]"))
     letter.refresh_from_db()
     assert letter.recovery_status == RecoveryStatus.PENDING
+
+
+def test_notes_are_read_without_scanning_the_subjects_of_other_letters():
+    letter, tenant = create_customer_letter(), {"type": "tenant", "id": "1", "subject_key": uuid4()}
+    add_note(letter, "group")
+    DeadLetterSubject.objects.bulk_create(
+        DeadLetterSubject(dead_letter_id=uuid4(), position=0, **tenant) for _ in range(2000)
+    )
+    with CaptureQueriesContext(connection) as queries:
+        get_related_notes([letter.pk])
+
+    with connection.cursor() as cursor:
+        cursor.execute("ANALYZE deadletters_subjects")
+        cursor.execute(f"EXPLAIN {queries[0]['sql']}")
+        plan = str(cursor.fetchall())
+
+    assert "Seq Scan on deadletters_subjects" not in plan
+    assert "Filter: (subject_key =" not in plan
