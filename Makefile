@@ -30,7 +30,7 @@ run: $(RUNNABLE)
 	@$(PY) -m deadletters.standalone run
 
 test: $(INSTALLED)
-	@$(PYTEST) -m "not slow" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
+	@$(PYTEST) -m "not slow and not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
 
 test-all: $(INSTALLED) celery-oldest
 	@$(PYTEST) -m "not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status
