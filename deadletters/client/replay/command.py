@@ -8,6 +8,7 @@ import traceback
 from argparse import ArgumentParser, Namespace
 from bdb import BdbQuit
 from collections.abc import Callable
+from contextlib import redirect_stdout
 from itertools import zip_longest
 from typing import Any
 from uuid import UUID
@@ -55,7 +56,8 @@ def handle(app: Celery, options: Namespace) -> int:
 
     replay = prepare_task(app, read_export(options.file, options.letter, options.payload), **get_task_options(options))
     write(f"Replaying {replay.name}. Nothing is rolled back: database writes, emails and all other effects are real.")
-    data, text = run_replay(replay, write, debug=options.pdb)
+    with redirect_stdout(sys.stderr if options.json else sys.stdout):  # The task may print.
+        data, text = run_replay(replay, write, debug=options.pdb)
     sys.stdout.write(f"{json.dumps(data) if options.json else escape_controls(text)}\n")
     return EXIT_CODES[data["verdict"]]
 
