@@ -40,5 +40,7 @@ def get_related_notes(letter_ids: Sequence[UUID] | QuerySet[Any, Any]) -> Sequen
         total=Window(Count("pk")),
         rank=Window(RowNumber(), partition_by=["group", "subject_key", "dead_letter"], order_by=newest_first),
         is_on_group=Q(group__isnull=False),
+        is_on_subject=Q(subject_key__isnull=False),
     )
-    return list(notes.select_related("group").order_by("rank", "-is_on_group", *newest_first)[:MAX_RELATED_NOTES])
+    notes = notes.order_by("rank", "-is_on_group", "-is_on_subject", *newest_first)
+    return list(notes.select_related("group")[:MAX_RELATED_NOTES])

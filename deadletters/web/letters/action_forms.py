@@ -23,6 +23,7 @@ from deadletters.errors.error_lines import get_error_line
 from deadletters.letters.actions import ACTIONS, Action
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.detail import get_last_actor
+from deadletters.letters.queries.notes import get_related_notes
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
@@ -101,13 +102,20 @@ class LetterActionForm(ActionForm):
 
 
 class SendingForm(LetterActionForm):
-    """A form that is shown with the letter's `warnings`. Its digest covers them, so a new warning is a conflict."""
+    """A form that is shown with the letter's `warnings` and `notes`.
 
-    def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
+    Its digest covers them, so a new warning is a conflict, and so is a new note by anyone but `user`.
+    """
+
+    def __init__(self, letter: DeadLetter, *args: Any, user: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
         self.warnings = letter.get_warnings()
         if self.warnings:
             self.initial["digest"] = get_digest([self.initial["digest"], self.warnings])
+        self.notes = get_related_notes([letter.pk])
+        if by_others := [note for note in self.notes if note.author != user.get_username()]:
+            latest = max(by_others, key=lambda note: note.pk)
+            self.initial["digest"] = get_digest([self.initial["digest"], latest.pk])
 
 
 class RecoverForm(SendingForm):

@@ -55,7 +55,7 @@ RECOVER_MESSAGES = {
 def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue, or return 409 with the reason and any changes."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
-    form = RecoverForm(letter, request.POST)
+    form = RecoverForm(letter, request.POST, user=request.user)
     # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
     if form.is_valid() if form.action.get_blocking_status(letter) else form.is_valid_and_current():
         has_seen_page = bool(form.cleaned_data["digest"])

@@ -28,7 +28,6 @@ from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, Action, get_buttons
 from deadletters.letters.queries import detail as queries
 from deadletters.letters.queries import related, streams, timeline
-from deadletters.letters.queries.notes import get_related_notes
 from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Occurrence
@@ -177,7 +176,6 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         **get_notes_context(request, letter),
         "letter": letter,
         "records": records,
-        "related_notes": get_related_notes([letter.pk]),
         "latest": next(iter(records.occurrences), None),
         "headline": headline,
         "is_one_line_error": "\n" not in (letter.error_text or "").strip(),
@@ -198,7 +196,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "actions": ACTIONS,
         "is_recoverable": ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason,
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
-        "recover_form": RecoverForm(letter),
+        "recover_form": RecoverForm(letter, user=request.user),
         "triage_forms": _get_triage_forms(request, letter, now),
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),

@@ -39,9 +39,9 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Edit a payload. The first POST shows the diff; a second POST with the same text saves it."""
     is_post = request.method == "POST"
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"])
-    form = EditForm(letter, request.POST if is_post else None)
+    form = EditForm(letter, request.POST if is_post else None, user=request.user)
     is_valid = is_post and form.is_valid_and_current()
-    context: dict[str, Any] = {"letter": letter, "form": form}
+    context: dict[str, Any] = {"letter": letter, "form": form, "now": timezone.now()}
 
     try:
         if restriction := editing.get_edit_restriction(letter):
@@ -127,7 +127,7 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Confirm and perform the permanent deletion of a letter. Returns 409 if it changed or must be kept."""
     is_post = request.method == "POST"
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["purge"])
-    form = PurgeForm(letter, request.POST if is_post else None)
+    form = PurgeForm(letter, request.POST if is_post else None, user=request.user)
     if is_post and form.is_valid_and_current():
         result = services.purge_letters(
             user=request.user,

@@ -14,7 +14,7 @@ from deadletters.letters.queries.notes import get_related_notes
 from deadletters.models import DeadLetterSubject, Note, RecoveryStatus
 from tests.support.factories import create_letter, create_run
 from tests.support.grouping import get_letter_group
-from tests.support.html import HTMX, get_text, select, select_one
+from tests.support.html import HTMX, get_form_data, get_text, select, select_one
 from tests.support.urls import get_url
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
@@ -70,8 +70,29 @@ def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
 
     response = page.get(create_run([first, *others]).get_absolute_url())
 
-    assert get_notes(response) == ["Update 5", "group", "Added in bulk.", "subject_key", "dead_letter"]
+    assert get_notes(response) == ["Update 5", "group", "subject_key", "Added in bulk.", "dead_letter"]
     assert len(select(response, "#related-notes details li")) == 5
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_colleagues_note_on_a_stale_page_is_a_conflict(page, operator, is_own):
+    letter = create_customer_letter()
+    url = get_url("letter_recover", letter.pk)
+    data = get_form_data(page.get(letter.get_absolute_url()), f"form[action='{url}']")
+    Note.objects.create(group=get_letter_group(letter), text="Wait.", author=operator.username if is_own else "ann")
+
+    response = page.post(url, data, follow=True)
+
+    assert get_notes(response) == ["Wait."]
+    letter.refresh_from_db()
+    assert letter.recovery_status == (RecoveryStatus.RECOVERING if is_own else RecoveryStatus.PENDING)
+
+
+def test_editor_shows_notes(admin_client):
+    letter = create_customer_letter()
+    add_note(letter, "group")
+
+    assert get_notes(admin_client.get(get_url("letter_edit", letter.pk))) == ["Do not recover."]
 
 
 def test_page_and_command_mask_notes(page):
