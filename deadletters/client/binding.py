@@ -13,6 +13,8 @@ _TRANSPARENT_PACKAGES = ("celery", "contextlib", "sentry_sdk")
 """Their wrappers pass on exactly the arguments that they get."""
 _PLAIN_TYPES = (type(None), bool, int, float, str)
 """A default of these types can fill a gap between positional arguments, because every serializer keeps it."""
+_ROW_TASKS = ("celery.map", "celery.starmap", "celery.chunks")
+"""These call another task once for each row of arguments."""
 _MAX_WRAPPERS = 50
 _MAX_STEPS = 100_000
 
@@ -36,6 +38,8 @@ def bind_call(
     Raises:
         SignatureChanged: The task must not be called.
     """
+    if task.name in _ROW_TASKS:
+        return list(args), _bind_rows(task, parameters, kwargs)
     stored, current = parameters.partition(";")[0], describe_parameters(task.run)
     if not stored or (signature := read_signature(task.run)) is None:
         return list(args), dict(kwargs)
@@ -89,7 +93,9 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any]) -> 
                 pending += step
             case {"task": str(name), "args": args, "kwargs": dict(kwargs), "options": dict(options)}:
                 pending += [options.get("link"), options.get("chord")]
-                if step.get("subtask_type"):
+                if name in _ROW_TASKS:
+                    step["kwargs"] = _bind_rows(app.tasks[name], parameters, kwargs)
+                elif step.get("subtask_type"):
                     pending += [kwargs.get(key) for key in ("tasks", "header", "body")]
                 elif name in changed:
                     task, results = app.tasks[name], 0 if step.get("immutable") else 1
@@ -103,6 +109,19 @@ def update_parameters(task: Task, parameters: str) -> str:
         f"; {name}({describe_parameters(tasks[name].run) if name in tasks else stored})"
         for name, stored in get_linked_parameters(parameters).items()
     )
+
+
+def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Apply `bind_call` to each row in the keyword arguments of one of `_ROW_TASKS`."""
+    name = kwargs.get("task", {}).get("task")
+    stored, task = get_linked_parameters(parameters).get(name), caller.app.tasks.get(name)
+    if not stored or task is None or stored == describe_parameters(task.run):
+        return dict(kwargs)
+    is_map = caller.name == "celery.map"
+    calls = [bind_call(task, stored, [row] if is_map else row, {}) for row in kwargs["it"]]
+    if any(keywords or (is_map and len(args) != 1) for args, keywords in calls):
+        raise SignatureChanged(f"The task {name} no longer takes ({stored}), and {caller.name} cannot pass keywords.")
+    return {**kwargs, "it": [args[0] if is_map else args for args, _ in calls]}
 
 
 def _arrange(

@@ -5,7 +5,7 @@ from functools import wraps
 import pytest
 from celery import Celery, Task
 
-from deadletters.client.binding import SignatureChanged, bind_call
+from deadletters.client.binding import SignatureChanged, bind_call, bind_workflow
 
 
 def create_task(signature, wrap=lambda function: function, **options):
@@ -116,3 +116,25 @@ def test_result_of_an_earlier_task_must_stay_first():
     assert bind_call(create_task("a, new=0, b=0"), "a, b", [2], {}, prepended=1) == ([], {"b": 2})
     with pytest.raises(SignatureChanged):
         bind_call(create_task("b, a"), "a, b", [2], {}, prepended=1)
+
+
+@pytest.mark.parametrize("is_later_step", [False, True])
+def test_rows_of_a_starmap_keep_their_names(is_later_step):
+    task = create_task("a, new=0, b=0", name="row")
+    step, stored = task.starmap([[1, 2], [3]]), "task, it; row(a, b)"
+
+    if is_later_step:
+        bind_workflow(task.app, stored, {"chain": [step]})
+    else:
+        _, step["kwargs"] = bind_call(task.app.tasks[step.task], stored, [], step.kwargs)
+
+    assert step.kwargs["it"] == [[1, 0, 2], [3]]
+
+
+@pytest.mark.parametrize(("kind", "signature"), [("starmap", "a, *, b=0"), ("starmap", "a, c"), ("map", "new=0, a=0")])
+def test_row_that_cannot_be_passed_by_position_is_refused(kind, signature):
+    task = create_task(signature, name="row")
+    step = getattr(task, kind)([[1, 2]])
+
+    with pytest.raises(SignatureChanged):
+        bind_call(task.app.tasks[step.task], "task, it; row(a, b)", [], step.kwargs)
