@@ -19,7 +19,7 @@ from deadletters.connectors.base import Connector, ConnectorError, Route
 from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.core.exceptions import field_error
-from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
+from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus, SourceWorker
 from deadletters.models.letters import IS_ROUTABLE
 from deadletters.policies.decisions import apply_policies
 from queues.db import fetch_value
@@ -141,6 +141,9 @@ def get_notices(letter: DeadLetter) -> list[str]:
             notices.append(_("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination."))
     except ConnectorError:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
+    workers = SourceWorker.objects.live().filter(source=letter.source_table)
+    if letter.is_celery_task and workers.exclude(checks__contains=["signature"]).exists():
+        notices.append(_("A worker's client is too old to check whether the task's parameters or route have changed."))
     sql = """
         SELECT deadletters_keeps_routing_key(metadata, origin, destination) FROM wh_dead_letters
          WHERE dead_letter_id = %s

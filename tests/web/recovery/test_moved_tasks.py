@@ -48,3 +48,13 @@ def test_invalid_routes_are_refused(routes):
     worker = RemoteWorker()
 
     assert worker.post("heartbeats", {"worker_id": worker.id, "routes": routes}).status_code in (400, 422)
+
+
+@pytest.mark.parametrize("checks", [[], ["signature"]])
+def test_letter_warns_of_a_worker_that_cannot_check_signatures(client, checks):
+    worker = RemoteWorker()
+    letter = worker.fail(message_format="celery")
+    worker.beat(destinations=[letter.destination], checks=checks)
+    client.force_login(create_user("lea", "Leads"))
+
+    assert bool(select(client.get(letter.get_absolute_url()), "[data-destination-notice]")) is not bool(checks)
