@@ -181,10 +181,12 @@ class CapturingRequest(Request):  # type: ignore[misc]
     def extend_time_limits(self) -> None:
         """Give a recovered task more time than its sender did, because no fix can change that option."""
         options, (hard, soft) = self.consumer.pool.options, self.time_limits
-        self.time_limits = self.request_dict["timelimit"] = [
-            extend_time_limit(hard, self.task.time_limit or options.get("timeout")),
-            extend_time_limit(soft, self.task.soft_time_limit or options.get("soft_timeout")),
-        ]
+        own_hard = self.task.time_limit or options.get("timeout")
+        new_hard = extend_time_limit(hard, own_hard)
+        new_soft = extend_time_limit(soft, self.task.soft_time_limit or options.get("soft_timeout"))
+        if new_soft and (deadline := new_hard or own_hard) and new_soft >= deadline:
+            new_soft = max(soft, deadline * 0.9)  # The task would otherwise be killed before it could clean up.
+        self.time_limits = self.request_dict["timelimit"] = [new_hard, new_soft]
 
     def bind_arguments(self, message: Message, task: Task, task_id: str | None) -> dict[str, Any]:
         """Return the options of a request that fit a recovered call to the task, or set `refusal`."""

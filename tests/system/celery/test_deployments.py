@@ -173,6 +173,7 @@ def test_no_route_or_option_of_the_first_release_is_a_dead_end(deploy, user, set
         own_limit=signature("raised_limit", [7], soft_time_limit=50),
         sender_limit=signature("raised_limit", [7], soft_time_limit=60),
         only_limit=signature("no_limit", [7], soft_time_limit=40, expires=600),
+        both_limits=signature("both_limits", [7], soft_time_limit=40),
         msgpack=signature("original", [7, True], serializer="msgpack"),
         revoked=signature("original", [7, True]),
     )
@@ -190,7 +191,7 @@ def test_no_route_or_option_of_the_first_release_is_a_dead_end(deploy, user, set
 
     letters = recover(deployment, user, before)
 
-    limits = {"own_limit": None, "sender_limit": 70, "only_limit": 400}
+    limits = {"own_limit": None, "sender_limit": 70, "only_limit": 400, "both_limits": 90}
     calls = {name: [{"limits": [None, limit]}] for name, limit in limits.items()}
     assert get_calls(deployment) == calls | {"moved": INTENDED, "retried": INTENDED}
     for name, reason in {"msgpack": "accept_content", "revoked": "revoked"}.items():
