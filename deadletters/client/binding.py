@@ -82,7 +82,7 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any]) -> 
         for name, stored in get_linked_parameters(parameters).items()
         if name in app.tasks and stored != describe_parameters(app.tasks[name].run)
     }
-    pending = [workflow.get(key) for key in ("chain", "callbacks", "chord") if changed]
+    pending: list[Any] = [workflow.get(key) for key in ("chain", "callbacks", "chord") if changed]
     seen = set()  # A pickle can refer to one step twice.
     for step in islice(pending, _MAX_STEPS):
         if id(step) in seen:

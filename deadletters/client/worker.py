@@ -150,6 +150,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
     """Whether the broker has delivered this task before, so that it may have a letter."""
     has_lost_process = False
     is_requeued = False
+    time_limits: list[float | None]
     parameters = ""
     """See `Recovery.parameters`."""
     refusal = ""

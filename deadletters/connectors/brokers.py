@@ -41,8 +41,8 @@ class BrokerConnector(Connector):
         """Return the route with the queue that `destinations` now gives for its message."""
         route = route._replace(configured="", rules_digest=self.rules_digest)
         for rule in self.rules.get(dead_letter_queue, ()):
-            tests = [(route.type, rule.get("type", "*")), (route.routing_key, rule.get("routing_key", "*"))]
-            tests += [(headers.get(name), pattern) for name, pattern in rule.get("headers", {}).items()]
+            tests = [(headers.get(name), pattern) for name, pattern in rule.get("headers", {}).items()]
+            tests += [(route.type, rule.get("type", "*")), (route.routing_key, rule.get("routing_key", "*"))]
             if all(_matches(value, pattern) for value, pattern in tests):
                 return route._replace(configured=rule["queue"])
         return route

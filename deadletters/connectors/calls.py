@@ -67,10 +67,8 @@ def _remove_ids(signature: Any, *, is_in_later_chord: bool = False) -> Any:
         return [_remove_ids(item, is_in_later_chord=is_in_later_chord) for item in signature]
     if not isinstance(signature, dict) or not isinstance(signature.get("options"), dict):
         return signature
-    if (
-        signature["options"].get("chord") and not is_in_later_chord
-    ):  # The chain is a member of a chord that has started.
-        return signature
+    if signature["options"].get("chord") and not is_in_later_chord:
+        return signature  # The chain is a member of a chord that has started.
     options = {name: value for name, value in signature["options"].items() if name not in _IGNORED_OPTIONS}
     for name in options.keys() & {"link", "link_error", "chord"}:
         options[name] = _remove_ids(options[name], is_in_later_chord=is_in_later_chord)

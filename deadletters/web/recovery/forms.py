@@ -62,7 +62,10 @@ class StartForm(VersionedActionForm):
     )
     by_position = forms.BooleanField(
         label=_("Recover by position"),
-        help_text=_("Celery tasks get their arguments in the stored order, even if their parameters have changed."),
+        help_text=_(
+            "Every task of this run gets its arguments in the stored order, unchecked. Use this after a rename. If a "
+            "parameter was inserted, values reach the wrong parameters."
+        ),
         required=False,
     )
     count = forms.IntegerField(widget=forms.HiddenInput, required=False)
