@@ -19,6 +19,7 @@ from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
 from deadletters.recovery.queries.preview import AgeSummary, IdenticalCalls, TypeCount, Unsendable
 from deadletters.recovery.queries.risks import Affected
+from queues.core.sources import PERSPECTIVES
 from queues.store.controls import database_now
 
 T = TypeVar("T")
@@ -68,6 +69,10 @@ _RISK_LABELS = {
         gettext_noop("Start a consumer, or choose another destination."),
     ),
     "exchange": (gettext_noop("The exchange changes"), DEFAULT_EXCHANGE_NOTICE),
+    "rerouted": (
+        gettext_noop("The run's destination replaces their own"),
+        gettext_noop("These letters would otherwise go to:"),
+    ),
     "moved": (
         gettext_noop("Their task is now routed elsewhere"),
         gettext_noop("Recovery does not follow a new route, unless you choose its queue as the destination:"),
@@ -170,7 +175,9 @@ def _load(query: Callable[..., T], *args: Any) -> T | None:
 
 
 def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
-    for title, attribute in ((_("Source"), "source"), (_("Type"), "type"), (_("Target"), "target")):
+    has_perspectives = any(row.source == PERSPECTIVES for row in type_counts)
+    target_title = _("Perspective or destination") if has_perspectives else _("Destination")
+    for title, attribute in ((_("Source"), "source"), (_("Type"), "type"), (target_title, "target")):
         counts: Counter[str] = Counter()
         for row in type_counts:
             if value := getattr(row, attribute):
@@ -193,6 +200,7 @@ def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -
         "warnings": risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
         "exchange": _load(risks.find_exchange_changes, run_id),
         "paused": _load(risks.find_paused, type_counts, now),
+        "rerouted": _load(risks.find_rerouted, run_id),
         "moved": _load(risks.find_moved, run_id, type_counts),
         "old_client": _load(risks.find_old_clients, type_counts),
         "unreachable": _load(risks.find_unreachable, type_counts),

@@ -174,6 +174,17 @@ def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
     return _summarize(counts)
 
 
+def find_rerouted(run_id: UUID) -> Affected:
+    """Find letters whose own destination is not the one that was chosen for the run, and name their own."""
+    sql = """
+        SELECT left(l.destination, 500), count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         WHERE l.destination <> %(chosen)s GROUP BY 1 ORDER BY 2 DESC, 1
+    """
+    chosen = RecoveryRun.objects.values_list("destination", flat=True).get(pk=run_id)
+    rows = query_items(sql, run_id, chosen=chosen) if chosen else ()
+    return Affected(count=sum(count for _, count in rows), names=[queue for queue, _ in rows[:MAX_NAMES]])
+
+
 def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
     """Find letters whose task is now routed to another queue than their destination, and name those queues."""
     routes = load_routes({row.source for row in type_counts})

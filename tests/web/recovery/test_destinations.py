@@ -141,6 +141,9 @@ def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, clie
 
     data = {"destination": "big", "row_version": run.row_version}
     assert "big" in get_text(client.post(get_url("run_destination", run), data, follow=True), ".run-facts")
+    warning = get_text(client.get(run.get_absolute_url()), "[data-warning=rerouted]")
+    assert "2 letters" in warning
+    assert "shipping" in warning
     with pytest.raises(PermissionDenied):
         runs.start(user=operator, run_id=run.pk, plan=SINGLE_BATCH)
     runs.start(user=lea, run_id=run.pk, plan=SINGLE_BATCH)
