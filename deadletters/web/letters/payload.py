@@ -127,7 +127,7 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Confirm and perform the permanent deletion of a letter. Returns 409 if it changed or must be kept."""
     is_post = request.method == "POST"
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["purge"])
-    form = PurgeForm(letter, request.POST if is_post else None, user=request.user)
+    form = PurgeForm(letter, request.POST if is_post else None)
     if is_post and form.is_valid_and_current():
         result = services.purge_letters(
             user=request.user,

@@ -92,7 +92,7 @@ def test_editor_shows_notes(admin_client):
     letter = create_customer_letter()
     add_note(letter, "group")
 
-    assert get_notes(admin_client.get(get_url("letter_edit", letter.pk))) == ["Do not recover."]
+    assert get_notes(admin_client.get(get_url("payload_edit", letter.pk))) == ["Do not recover."]
 
 
 def test_page_and_command_mask_notes(page):
