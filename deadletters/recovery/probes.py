@@ -23,7 +23,7 @@ from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun,
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import patching, store
-from deadletters.recovery.plan import Plan
+from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
 from queues.core.sources import BROKER, INBOX, PERSPECTIVES
@@ -111,6 +111,8 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
         return True
     if awaits_probe or now < min(run.next_probe_at, run.wait_ends_at):
         return False
+    if plan.duplicates == Duplicates.SEQUENTIAL:
+        store.skip_unconfirmed_calls(run)
     if not run.items.filter(state=ItemState.WAITING).exists():
         if not in_flight:
             _end_wait(run, cleared_at=None)  # The run then finishes.

@@ -35,10 +35,10 @@ UPDATE deadletters_recovery_items SET is_canary = true
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, item_id LIMIT %s))
 """
 
-# The calls of a run that have timed out, or may have been published. A lost probe is replaced instead.
+# The calls of a run that have timed out, or may have been published.
 _UNCONFIRMED_CALLS_SQL = """
 SELECT i.call_id FROM deadletters_recovery_items i
- WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL AND NOT i.is_probe
+ WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL
    AND (i.state = 'timed_out' OR i.reason = 'refused' AND EXISTS (
         SELECT FROM deadletters_recovery_tokens t
          WHERE t.dead_letter_id = i.dead_letter_id AND t.item_id = i.item_id

@@ -8,7 +8,6 @@ import pytest
 from django.contrib.auth.models import Permission
 from django.core.exceptions import PermissionDenied, ValidationError
 from django.db.models import F
-from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
@@ -30,7 +29,7 @@ from queues import NewMessage, send_many
 from queues.conf import conf
 from queues.core.payloads import encode_bytes
 from queues.db import execute
-from tests.support import shell
+from tests.support import shell, waiting
 from tests.support.api import APIClient
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, select
@@ -212,17 +211,33 @@ def test_a_run_sends_no_call_while_another_is_choosing_its_own(worker, operator)
     assert finish(worker) == ["a"]
 
 
-@pytest.mark.parametrize("plan", [Plan(), NEWEST])
+@pytest.mark.parametrize("plan", [Plan(), NEWEST, waiting.WAITING_PLAN])
 def test_the_others_stay_open_after_an_unknown_outcome(worker, operator, plan):
     add(worker, "abc")
     run_id = start_run(operator, LETTERS, plan)
     publish(worker)
-    RecoveryItem.objects.filter(state="sent").update(deadline_at=Now())
+    waiting.pass_time(timedelta(hours=2))
     timeouts.sweep()
 
     assert finish(worker) == []
     assert get_run(run_id).has_ended
     assert sorted(get_statuses()) == [OPEN, OPEN, HELD]
+
+
+def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_probe(worker, operator):
+    add(worker, "ab"), add(worker, "x", args=[1]), add(worker, "z", args=[2])
+    run_id = start_run(operator, LETTERS, Plan(wait_seconds=86_400, stop_failures=1))
+    worker.send(receipt(publish(worker)[0]["token"]))
+    tokens = {recovery["id"]: recovery["token"] for recovery in publish(worker)}
+    worker.send(failure(**task("x", args=[1]), token=tokens["x"]))
+    dispatch_runs(5)
+    triage(DeadLetter.objects.get(origin__identity="x"), "give_up")
+
+    waiting.pass_time(timedelta(hours=2))
+    timeouts.sweep()
+
+    assert finish(worker) == []
+    assert get_run(run_id).has_ended
 
 
 @pytest.mark.parametrize(("outcome", "rounds"), [("unconfirmed", []), ("refused", ["b"])])
