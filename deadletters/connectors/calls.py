@@ -23,7 +23,7 @@ _IGNORED_HEADERS = (
     (PROTOCOL_HEADERS - {"stamps"})
     | {*ARGUMENT_HEADERS, "compression", "redelivered", "x-death", "x-delivery-count", "x-acquired-count"}
     | {"periodic_task_name", "celery_beat_task"}
-    | {"traceparent", "tracestate", "baggage", "b3", "uber-trace-id", "newrelic", "x-amzn-trace-id"}
+    | {"traceparent", "tracestate", "b3", "uber-trace-id", "newrelic", "x-amzn-trace-id"}
     | {"elastic-apm-traceparent", "x-cloud-trace-context", "correlation_id", "__django_structlog__"}
 )
 _IGNORED_PREFIXES = (
@@ -58,7 +58,10 @@ def _get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     }
     if isinstance(kept.get("headers"), Mapping):  # Sentry and Datadog repeat their headers here.
         kept["headers"] = _get_application_headers(kept["headers"])
-    return {name: value for name, value in kept.items() if value or name not in ("headers", "stamps")}
+    if isinstance(kept.get("baggage"), str):  # Sentry shares this header with the application's own context.
+        members = map(str.strip, kept["baggage"].split(","))
+        kept["baggage"] = sorted({member for member in members if member and not member.startswith("sentry-")})
+    return {name: value for name, value in kept.items() if value or name not in ("headers", "stamps", "baggage")}
 
 
 def _remove_ids(signature: Any, *, is_in_later_chord: bool = False) -> Any:
