@@ -90,7 +90,9 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
     if delivery.is_redelivery and row.may_have_crashed:
         return delivery.worker_lost()
     if delivery.is_exhausted:
-        return delivery.worker_lost() if row.lost_worker else _exhausted(delivery, body)
+        # After a power failure, the journal can lack a start that the database has counted.
+        is_lost = row.lost_worker or (delivery.runs_once and body.error is None)
+        return delivery.worker_lost() if is_lost else _exhausted(delivery, body)
     if handler is None:
         return _reject(delivery, Cause.NO_HANDLER, f"No worker handles messages of type {row.message_type}.")
 

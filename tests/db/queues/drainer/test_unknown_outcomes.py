@@ -67,7 +67,7 @@ def count_warned():
     )
 
 
-@pytest.mark.parametrize("states", INTERRUPTIONS)
+@pytest.mark.parametrize("states", [*INTERRUPTIONS, pytest.param([State.IDLE], id="stale_journal")])
 def test_interrupted_handler_gets_a_warning_and_unstarted_messages_run(crash, states):
     RecoveryPolicy.objects.exclude(cause="").update(is_automatic=True)
     calls = []
