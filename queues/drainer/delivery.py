@@ -65,7 +65,7 @@ class Delivery:
         source, row, handler = self.lease.queue.source, self.row, self.handler
         if source == OUTBOX:
             return
-        if handler is None:  # Another build may have recorded a start, for which there is only one other reason.
+        if handler is None:  # Another build has it. A start is recorded only after a crash, or if it runs once.
             self.runs_once = row.was_started and not row.may_have_crashed
         elif not handler.atomic and self.limits.max_attempts == 1:
             self.runs_once = True

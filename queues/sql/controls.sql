@@ -13,7 +13,8 @@ $$;
 -- Stops a message by setting its due time to p_until. Later messages in its stream wait for it.
 --
 -- An active lease on the message or its stream is revoked: the handler's transaction is rolled back when it finishes,
--- and the attempt is not counted. An expired lease is left for the next claim, which counts the lost attempt.
+-- and the attempt is not counted, unless it is the only attempt of a non-atomic handler.
+-- An expired lease is left for the next claim, which counts the lost attempt.
 -- Returns 'stopped', 'revoked' (stopped, and a lease was revoked), 'already' (stopped), or NULL if not found.
 -- Lock order: the stream, then its messages.
 CREATE FUNCTION queues_stop_{{work}}(p_message uuid, p_until timestamptz) RETURNS text LANGUAGE plpgsql AS $$
