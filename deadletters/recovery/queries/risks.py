@@ -195,10 +195,10 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
     sql = f"""
         SELECT queue, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          CROSS JOIN LATERAL (SELECT %(moved)s::jsonb -> l.source_table ->> l.message_type) AS moved(queue)
-         WHERE %(has_moved)s AND queue <> {DESTINATION_SQL} AND queue IS DISTINCT FROM {FAILED_ROUTE_SQL}
+         WHERE queue <> {DESTINATION_SQL} AND queue IS DISTINCT FROM {FAILED_ROUTE_SQL}
          GROUP BY 1 ORDER BY 2 DESC, 1
     """  # noqa: S608 - built from constants
-    rows = query_items(sql, run_id, moved=json.dumps(moved), has_moved=bool(moved))
+    rows = query_items(sql, run_id, moved=json.dumps(moved)) if moved else ()
     return Affected(count=sum(count for _, count in rows), names=[queue for queue, _ in rows[:MAX_NAMES]])
 
 
