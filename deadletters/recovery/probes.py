@@ -38,8 +38,10 @@ MAX_INTERVAL = timedelta(minutes=10)
 """Also the longest timeout of a probe, so that a lost probe delays the next no more than a failed one does."""
 MAX_CANDIDATES = 20
 """Items that one step tries to send, if they turn out to be held or changed."""
-MAX_REFUNDS = 6
+REFUNDS = 6
 """Recoveries that a letter gets back because the error returned. Bad letters look like a flapping dependency."""
+MAX_REFUNDS = 30
+"""The limit in a run whose letters succeed only after many returns, for example behind a rate limit."""
 LAST_POSITION = 2**63 - 1
 ACTOR = Actor(name="schedule")
 FAILED_WAITS = (StopReason.ERROR_DID_NOT_CLEAR, StopReason.NO_PROBE_SENT, StopReason.NO_RECEIPTS)
@@ -159,8 +161,9 @@ def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
     """Make the items that the outage has failed wait again, and return their number. See `sql/probes.sql`."""
     # A task that raised at first may now catch the error. Its developer has declared that to be a failure too.
     allows_caught = run.kind == RunKind.MANUAL and not run.plan.get("skip_warned")
-    arguments = [run.pk, sent_before, [CAUGHT_WARNING, WORKFLOW_SENT_WARNING] if allows_caught else [], MAX_REFUNDS]
-    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s, %s::text[], %s)", arguments))
+    warnings = [CAUGHT_WARNING, WORKFLOW_SENT_WARNING] if allows_caught else []
+    arguments = [run.pk, sent_before, warnings, REFUNDS, MAX_REFUNDS]
+    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s, %s::text[], %s, %s)", arguments))
 
 
 def hold_unsent_letters(run: RecoveryRun) -> int:
@@ -217,9 +220,9 @@ def _hold(letters: DeadLetterQuerySet) -> set[UUID]:
     return letter_ids
 
 
-def _find_probes(run: RecoveryRun, limit: int, *, near: int | None, longest_wait: bool = False) -> list[UUID]:
+def _find_probes(run: RecoveryRun, limit: int, *, near: int | None, prefer: str = "") -> list[UUID]:
     execute("SELECT deadletters_sort_streams(%s)", [run.pk])
-    rows = fetch_all("SELECT deadletters_find_probes(%s, %s, %s, %s)", [run.pk, limit, near, longest_wait])
+    rows = fetch_all("SELECT deadletters_find_probes(%s, %s, %s, %s)", [run.pk, limit, near, prefer])
     return [item_id for (item_id,) in rows]
 
 
@@ -227,16 +230,17 @@ def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     assert run.waiting_since
     plan = replace(plan, deadline_seconds=min(plan.deadline_seconds, int(MAX_INTERVAL.total_seconds())))
     # Any single order would let bad letters starve good ones. So take turns: newest, longest waiting, newest, random.
-    near = (LAST_POSITION, 0, LAST_POSITION, None)[run.probe_count % 4]
-    candidates = _find_probes(run, MAX_CANDIDATES, near=near, longest_wait=near == 0)
+    turns = [("newest", LAST_POSITION), ("longest_wait", 0), ("newest", LAST_POSITION), ("", None)]
+    prefer, near = turns[run.probe_count % len(turns)]
+    candidates = _find_probes(run, MAX_CANDIDATES, near=near, prefer=prefer)
     if not store.lock_calls():
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     sendable = set(store.get_sendable_items(run, plan).filter(pk__in=candidates).values_list("pk", flat=True))
     candidates = [item_id for item_id in candidates if item_id in sendable]
-    # The backoff is that of the newest letter that is still untried. Only the first letter of a stream can be tried.
-    untried = run.items.filter(pk__in=_find_probes(run, 2, near=LAST_POSITION), sent_at=None)
-    since = max([run.waiting_since, *untried.exclude(pk__in=candidates[:1]).values_list("created_at", flat=True)])
+    # The backoff is that of the newest letter. Only the first letter of a stream can be tried.
+    newest = run.items.filter(pk__in=_find_probes(run, 1, near=LAST_POSITION, prefer="newest"))
+    since = max([run.waiting_since, *newest.values_list("created_at", flat=True)])
     next_probe_at = now + get_interval(now - since)
     if not candidates:  # Every letter is behind one that is not in this run, and may yet be recovered.
         store.update_run(run.pk, next_probe_at=next_probe_at)

@@ -29,10 +29,11 @@ END $$;
 -- letters of its stream. Items that have never been sent come first, and then the one that was sent longest ago.
 --
 -- p_near: of the unsent items, prefer those closest to this position. If it is NULL, their order is random.
--- p_longest_wait: first of all, prefer the items that have waited longest, whether or not they have been sent.
+-- p_prefer: an order that takes precedence, for sent and unsent items alike. It is '', 'longest_wait' or 'newest'. For
+--     'newest', an item's age is weighted by how recently it was sent, so that items of a similar age take turns.
 --
 -- Call deadletters_sort_streams first. Checks the order of 10,000 streams at most. Takes no locks.
-CREATE FUNCTION deadletters_find_probes(p_run uuid, p_limit integer, p_near bigint, p_longest_wait boolean)
+CREATE FUNCTION deadletters_find_probes(p_run uuid, p_limit integer, p_near bigint, p_prefer text)
 RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
     SELECT i.item_id
       FROM (SELECT * FROM (
@@ -43,7 +44,10 @@ RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
                       FROM deadletters_recovery_items
                      WHERE run_id = p_run AND state = 'waiting' AND stream_id IS NOT NULL
                      ORDER BY stream_id, position)) heads
-             ORDER BY CASE WHEN p_longest_wait THEN coalesce(sent_at, created_at) END,
+             ORDER BY CASE p_prefer
+                      WHEN 'longest_wait' THEN date_part('epoch', coalesce(sent_at, created_at))
+                      WHEN 'newest' THEN date_part('epoch', now() - created_at) ^ 2
+                                         / greatest(date_part('epoch', now() - coalesce(sent_at, created_at)), 1) END,
                       sent_at NULLS FIRST, abs(position - p_near), md5(item_id::text) LIMIT 10000) i
       LEFT JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l ON true
      WHERE NOT EXISTS (
@@ -59,8 +63,9 @@ RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
 $$;
 
 -- Makes the failed items of a run wait again, with the items that their streams had blocked. Their recoveries no longer
--- count against their policies, up to p_max_refunds times for each letter. A letter that then exhausts its policy stays
--- failed, and is left to that policy.
+-- count against their policies, up to p_refunds times for each letter since its last release. Behind a rate limit, good
+-- letters need more. So the limit grows by the most returns that a recovered item of the run has needed, up to
+-- p_max_refunds. A letter that then exhausts its policy stays failed, and is left to that policy.
 --
 -- A probe returns with any error that may pass, because an outage often changes its error. Another item returns only
 -- with the same error. No item returns if its letter has since been sent by someone else, closed, or given a warning.
@@ -70,7 +75,7 @@ $$;
 -- p_expected_warnings: warnings that do not count, besides those that the operator has acknowledged.
 -- Returns the number of items. Locks: letters, skipping locked ones, then items. The caller has locked the run.
 CREATE FUNCTION deadletters_return_failed_items(
-    p_run uuid, p_sent_before timestamptz, p_expected_warnings text[], p_max_refunds integer
+    p_run uuid, p_sent_before timestamptz, p_expected_warnings text[], p_refunds integer, p_max_refunds integer
 ) RETURNS integer LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
 DECLARE
     v_run deadletters_recovery_runs := (SELECT r FROM deadletters_recovery_runs r WHERE r.run_id = p_run);
@@ -79,11 +84,13 @@ BEGIN
     WITH candidates AS MATERIALIZED (
         SELECT i.item_id, i.state, l.*,
                v_run.kind = 'schedule' AND i.state <> 'skipped' AND NOT i.is_probe AS was_charged,
-               (SELECT sum(o.return_count) FROM deadletters_recovery_items o
-                 WHERE o.dead_letter_id = i.dead_letter_id) < p_max_refunds AS has_refunds
+               -- The first comparison usually saves reading the run's recovered items.
+               used.refunds < p_refunds OR used.refunds < (
+                   SELECT least(p_refunds + coalesce(max(o.return_count), 0), p_max_refunds)
+                     FROM deadletters_recovery_items o WHERE o.run_id = p_run AND o.state = 'recovered') AS has_refunds
           FROM deadletters_recovery_items i
          CROSS JOIN LATERAL (
-               SELECT l.dead_letter_id, l.cycle, l.row_version,
+               SELECT l.dead_letter_id, l.cycle, l.row_version, l.decided_at,
                       CASE WHEN i.state = 'skipped' THEN (SELECT deadletters_blocking_letter(l)) END AS blocker_id
                  FROM wh_dead_letters l
                 WHERE l.dead_letter_id = i.dead_letter_id
@@ -101,6 +108,11 @@ BEGIN
                   AND deadletters_get_warnings(l.dead_letter_id) <@ (v_run.warnings || p_expected_warnings)
                   AND l.source_reason IS DISTINCT FROM 'recovery_logged_error'  -- It may have done its work.
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
+         CROSS JOIN LATERAL (
+               SELECT coalesce(sum(o.return_count), 0) AS refunds
+                 FROM deadletters_recovery_items o JOIN deadletters_recovery_runs r USING (run_id)
+                WHERE o.dead_letter_id = i.dead_letter_id AND r.kind = 'schedule'
+                  AND (o.sent_at > l.decided_at) IS NOT FALSE) used
          WHERE i.run_id = p_run AND i.state IN ('failed_again', 'failed_differently', 'skipped')
            AND (i.state = 'failed_again' OR i.state = 'failed_differently' AND i.is_probe OR i.reason = 'stream_blocked')
            AND (i.sent_at < p_sent_before) IS NOT FALSE AND i.reason <> 'kept_failing'

@@ -8,8 +8,8 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryStatus
-from deadletters.recovery import scheduler
+from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryStatus, RunKind
+from deadletters.recovery import probes, scheduler
 from deadletters.recovery.queries.next_retry import RetryState, get_next_retry
 from queues import handles, send
 from queues.core.outcomes import Cause
@@ -96,14 +96,25 @@ def test_bad_letters_are_set_aside_although_good_ones_keep_ending_the_wait(servi
     assert RecoveryItem.objects.filter(reason="kept_failing").exists()
 
 
-@pytest.mark.parametrize("probes", [5, *(pytest.param(n, marks=pytest.mark.exhaustive) for n in (0, 43))])
-def test_new_good_letters_are_recovered_within_half_a_minute_of_the_scan(service, probes):
+@pytest.mark.parametrize("tries", [5, *(pytest.param(n, marks=pytest.mark.exhaustive) for n in (0, 43))])
+def test_new_good_letters_are_recovered_within_half_a_minute_of_the_scan(service, tries):
     service.fail("bad", 40)
-    if probes:
-        service.run(steps=probes - 1, seconds=600)
+    if tries:
+        service.run(steps=tries - 1, seconds=600)
         service.run(seconds=0)
     good = service.fail("good", 5)
     service.run(steps=3)
+    assert service.done == good
+
+
+def test_good_letter_that_was_probed_during_a_short_outage_does_not_wait_for_old_bad_ones(service):
+    service.fail("bad", 8)
+    service.run(steps=2, seconds=1800)
+    service.is_up = lambda: False
+    good = service.fail("good", 1)
+    service.run(steps=2)
+    service.is_up = lambda: True
+    service.run(steps=2)
     assert service.done == good
 
 
@@ -117,7 +128,7 @@ def test_good_letters_do_not_wait_for_newer_bad_ones(service):
 def test_untried_letters_are_sent_before_those_that_have_failed(service):
     service.fail("bad", 30)
     service.run()
-    RecoveryItem.objects.update(sent_at=timezone.now() - timedelta(minutes=1))
+    RecoveryItem.objects.update(sent_at=F("created_at"))
     good = service.fail("good", 20)
     service.run(steps=2)
     assert service.done == good
@@ -144,6 +155,43 @@ def test_good_letters_survive_hours_of_outage_and_then_flapping(service):
     service.is_up = lambda: True
     service.run()
     assert service.done == good
+
+
+@pytest.mark.parametrize(("letters", "rate"), [(28, 2), pytest.param(100, 3, marks=pytest.mark.exhaustive)])
+def test_good_letters_are_not_set_aside_behind_a_rate_limit(service, letters, rate):
+    good = service.fail("good", letters)
+    for _ in range(letters // rate + 1):
+        service.is_up = lambda limit=len(service.done) + rate: len(service.done) < limit  # noqa: B008
+        service.run(seconds=60)
+    assert service.done == good
+
+
+def test_refunds_are_limited_however_many_a_recovered_letter_needed(service):
+    service.fail("bad", 10)
+    service.fail("good", 1)
+    service.run()
+    RecoveryItem.objects.update(return_count=probes.MAX_REFUNDS)
+    service.fail("good", 1)
+    service.run(steps=2)
+    assert DeadLetter.objects.filter(recovery_attempts=1).count() == 10
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_released", "charged"),
+    [(RunKind.SCHEDULE, False, 10), (RunKind.SCHEDULE, True, 0), (RunKind.MANUAL, False, 0)],
+)
+def test_only_refunds_of_policies_since_the_last_release_count(service, kind, is_released, charged):
+    service.fail("bad", 10)
+    service.run()
+    now = timezone.now()
+    RecoveryItem.objects.update(
+        state="failed_again", return_count=probes.REFUNDS, sent_at=F("created_at"), ended_at=now
+    )
+    RecoveryRun.objects.update(kind=kind, state="finished", finished_at=now)
+    DeadLetter.objects.update(next_recovery_at=now, decided_at=now if is_released else None)
+    good = service.fail("good", 1)
+    service.run()
+    assert (service.done, DeadLetter.objects.filter(recovery_attempts=1).count()) == (good, charged)
 
 
 @pytest.mark.parametrize("clears", [False, pytest.param(True, marks=pytest.mark.exhaustive)])
