@@ -186,7 +186,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         new_hard = extend_time_limit(hard, own_hard)
         new_soft = extend_time_limit(soft, self.task.soft_time_limit or options.get("soft_timeout"))
         if new_soft and (deadline := new_hard or own_hard) and new_soft >= deadline:
-            new_soft = max(soft, deadline * 0.9)  # The task would otherwise be killed before it could clean up.
+            new_soft = max(soft or 0, deadline * 0.9)  # The task would otherwise be killed before it could clean up.
         self.time_limits = self.request_dict["timelimit"] = [new_hard, new_soft]
 
     def bind_arguments(self, message: Message, task: Task, task_id: str | None) -> dict[str, Any]:
