@@ -63,7 +63,7 @@ RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
 $$;
 
 -- Makes the failed items of a run wait again, with the items that their streams had blocked. Their recoveries no longer
--- count against their policies, up to p_refunds times for each letter since its last release. Behind a rate limit, good
+-- count against their policies, up to p_refunds times for each letter since it was last triaged. Behind a rate limit, good
 -- letters need more. So the limit grows by the most returns that a recovered item of the run has needed, up to
 -- p_max_refunds. A letter that then exhausts its policy stays failed, and is left to that policy.
 --
