@@ -3,7 +3,7 @@
 from typing import Any
 from uuid import UUID
 
-from django.core.exceptions import ObjectDoesNotExist
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import transaction
 from django.utils.translation import gettext as _
 
@@ -17,6 +17,7 @@ from deadletters.models import DeadLetter
 from deadletters.operations.pauses import get_affected_sources
 from deadletters.operations.queries.messages import MODELS, get_handler
 from queues import hooks, wakeups
+from queues.core.dead_letters import CONNECTOR_PREFIX
 from queues.core.registry import AfterDeath
 from queues.core.sources import Queue
 from queues.models import Source, Stream
@@ -53,12 +54,20 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
+        ValidationError: The message is a connector's recovery that a worker has claimed.
         ObjectDoesNotExist: The message is no longer queued.
     """
     actor, before = _authorize_message(user, permissions.TRIAGE, source, message_id)
     result = controls.stop(source, message_id)
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
+    if (
+        result is StopResult.REVOKED
+        and source == Source.OUTBOX
+        and (before.destination or "").startswith(CONNECTOR_PREFIX)
+    ):
+        # This rolls back. Without its lease, the message would look unsent.
+        raise ValidationError(_("Not stopped: a worker has claimed this recovery, and may have published it."))
     if result is not StopResult.ALREADY:
         _audit(actor, "stop", source, message_id, before, {"outcome": str(result)}, reason)
         wakeups.wake(source)  # Revoking a stream lease also released its other messages.

@@ -80,12 +80,25 @@ def _hex(value: UUID | None) -> str | None:
     return value.hex if value else None
 
 
+def get_boot_id() -> str:
+    """Return a value that changes when the host restarts, or "" if the operating system is not Linux."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""
+
+
+def may_be_stale(directory: Path) -> bool:
+    """Return True if a journal is from before a restart of the host, which may have lost its latest states."""
+    return get_boot_id() not in directory.name
+
+
 @contextmanager
 def open_journal(root: Path, instance_id: UUID) -> Iterator[Path]:
     """Create and lock the directory of a drain. If the block raises, leave it for crash recovery."""
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     # The directory gets its final name only when it is locked. Otherwise it could be mistaken for an abandoned one.
-    temporary = root / f"{instance_id}_{uuid4().hex}"
+    temporary = root / f"{instance_id}_{uuid4().hex}{get_boot_id()}"
     temporary.mkdir()
     descriptor = os.open(temporary, os.O_RDONLY)
     try:

@@ -46,7 +46,7 @@ class JobRunner:
                 # The journal would be lost with the host. A start in the database counts the attempt even then.
                 if (delivery.runs_once or delivery.row.may_have_crashed) and not delivery.is_exhausted:
                     self.journal.set_state(delivery.index, State.STARTING)
-                    delivery.lease.record_start(delivery.row.message_id)
+                    delivery.lease.record_start(delivery.row.message_id, runs_once=delivery.runs_once)
                     self.session.release_connection()
                 if self.job.claim.lane.is_atomic:
                     self.run_atomic(delivery)

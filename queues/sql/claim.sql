@@ -252,13 +252,14 @@ BEGIN
         v_examined := v_examined + cardinality(v_candidates);
 
         -- A message that cannot run also stops those behind it. Under an expired lease, the message that can have been
-        -- running is the first one.
-        SELECT array_agg(m.message_id), array_agg(DISTINCT s.stream_id),
+        -- running is the first one, even if an operator has stopped it since.
+        SELECT array_agg(m.message_id) FILTER (WHERE m.can_run), array_agg(DISTINCT s.stream_id) FILTER (WHERE m.can_run),
                array_agg(m.message_id) FILTER (WHERE s.lease_token IS NOT NULL AND m.number = 1)
           INTO v_messages, v_streams, v_expired
           FROM wh_streams s CROSS JOIN LATERAL (
-               SELECT head.message_id, row_number() OVER earlier AS number, bool_and(head.can_run) OVER earlier AS can_run
-                 FROM (SELECT w.{{id}} AS message_id, w.position,
+               SELECT head.message_id, head.is_stopped, row_number() OVER earlier AS number,
+                      bool_and(head.can_run) OVER earlier AS can_run
+                 FROM (SELECT w.{{id}} AS message_id, w.position, w.scheduled_for >= queues_never() AS is_stopped,
                               {{lane}} = p_lane AND w.scheduled_for <= v_now - p_overdue
                               AND (w.only_generation IS NULL OR w.only_generation = p_generation) AS can_run
                          FROM {{work}} w
@@ -267,15 +268,15 @@ BEGIN
                         ORDER BY w.position
                         LIMIT least(p_per_stream, v_limit / cardinality(v_candidates))) head
                WINDOW earlier AS (ORDER BY head.position)) m
-         WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_candidates)::uuid[]) AND m.can_run;
+         WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_candidates)::uuid[]) AND (m.can_run OR m.is_stopped);
 
+        PERFORM queues_count_expired_{{work}}(v_expired);
         PERFORM queues_reschedule_streams_{{work}}(
             p_queue, ARRAY(SELECT unnest(v_candidates) EXCEPT SELECT unnest(v_streams)), p_generation);
     END LOOP;
 
     UPDATE wh_streams s SET lease_token = p_token, lease_expiry = v_now + p_lease, instance_id = p_instance
      WHERE s.queue = p_queue AND s.stream_id = ANY ((SELECT v_streams)::uuid[]);
-    PERFORM queues_count_expired_{{work}}(v_expired);
     RETURN QUERY
     SELECT * FROM queues_claimed_{{work}} c WHERE c.message_id = ANY ((SELECT v_messages)::uuid[]) ORDER BY c.position;
     UPDATE {{work}} w SET started_at = NULL

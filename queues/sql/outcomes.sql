@@ -62,10 +62,11 @@ END $$;
 -- Counts an attempt before its handler is called. Used for messages that run alone after a crash, and for
 -- non-atomic handlers with one attempt.
 --
+-- p_runs_once: the handler is one of the latter. The message stops being a suspect, whose start could be refunded.
 -- Returns false if the lease was lost. Locks: the stream, so that an operator who revokes its lease sees the attempt
 -- and can refund it; then the message.
-CREATE FUNCTION queues_start_{{work}}(p_queue text, p_token uuid, p_message uuid) RETURNS boolean
-LANGUAGE plpgsql{{planned}} AS $$
+CREATE FUNCTION queues_start_{{work}}(p_queue text, p_token uuid, p_message uuid, p_runs_once boolean DEFAULT false)
+RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
 DECLARE
     v_has_stream_lease boolean;
 BEGIN
@@ -73,7 +74,9 @@ BEGIN
       WHERE w.{{id}} = p_message AND s.lease_token = p_token
         FOR SHARE OF s;
     v_has_stream_lease := FOUND;
-    UPDATE {{work}} w SET attempts = w.attempts + 1, started_at = clock_timestamp()
+    UPDATE {{work}} w
+       SET attempts = w.attempts + 1, started_at = clock_timestamp(),
+           releases = w.releases + (w.suspect AND p_runs_once)::integer, suspect = w.suspect AND NOT p_runs_once
      WHERE w.{{id}} = p_message AND (v_has_stream_lease OR w.lease_token = p_token);
     RETURN FOUND;
 END $$;

@@ -151,9 +151,9 @@ class Lease:
         rows = fetch_all(statement, [self.queue.name, self.token, uuid_array(message_ids)])
         return [ClaimedMessage(*row) for row in rows]
 
-    def record_start(self, message_id: UUID) -> None:
+    def record_start(self, message_id: UUID, *, runs_once: bool = False) -> None:
         """Count an attempt before the handler is called. Raises LeaseLost."""
-        if not self._call("start", message_id):
+        if not self._call("start", message_id, runs_once):
             raise LeaseLost
 
     def lock_streams(self, stream_ids: Collection[UUID]) -> None:

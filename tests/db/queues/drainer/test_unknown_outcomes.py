@@ -4,14 +4,17 @@ from contextlib import suppress
 from uuid import uuid4
 
 import pytest
+from django.core.exceptions import ValidationError
 
 from deadletters.common.tokens import format_token
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryStatus, RecoveryToken
+from deadletters.operations import services
 from queues import Terminal, handles, send
 from queues.core.sources import INBOX, OUTBOX, Queue
 from queues.db import execute
+from queues.drainer import crash_journal
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
 from queues.drainer.loop import drain_inline
 from queues.models import InboxMessage, OutboxMessage
@@ -149,3 +152,56 @@ def test_recovery_of_a_lost_drainer_is_not_published_again(connector, is_receipt
 
     confirm_recovery(token)
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+
+
+@pytest.mark.parametrize("stream", [None, "order"])
+def test_handler_that_is_stopped_after_an_earlier_claim_expired_runs_once(stream):
+    calls = []
+
+    @handles("test.N", atomic=False, max_attempts=1)
+    def handler(message):
+        calls.append(message.payload)
+        if len(calls) == 1:
+            execute("SELECT queues_stop_wh_inbox(%s, queues_never())", [message.id])
+            execute("SELECT queues_run_now_wh_inbox(%s)", [message.id])
+
+    send("test.N", 1, stream=stream)
+    claim_messages(Queue(INBOX))
+    expire_leases()
+    drain_inline(INBOX)
+    drain_inline(INBOX)
+
+    assert (calls, count_warned()) == ([1], 1)
+
+
+@pytest.mark.parametrize("stream_id", [None, uuid4()], ids=["unordered", "stream"])
+@pytest.mark.parametrize("is_expired", [False, True])
+def test_stopping_a_claimed_recovery_does_not_publish_it_again(connector, operator, stream_id, is_expired):
+    letter = connector.add()
+    DeadLetter.objects.update(stream_id=stream_id)
+    recover(letter.pk, actor="olga")
+    (row,), _ = claim_messages(Queue(OUTBOX))
+    message = {"source": OUTBOX, "message_id": row.message_id, "user": operator}
+
+    if not is_expired:
+        with suppress(ValidationError):
+            services.stop(**message)
+    expire_leases()
+    services.stop(**message)
+    drain_inline(OUTBOX)
+    services.run_now(**message)
+    drain_inline(OUTBOX)
+
+    assert (connector.calls, count_warned()) == ([], 1)
+
+
+def test_journal_from_before_a_restart_of_the_host_does_not_prove_a_recovery_unsent(crash, connector, monkeypatch):
+    recover(connector.add().pk, actor="olga")
+    crash(OUTBOX, [State.IDLE])
+    monkeypatch.setattr(crash_journal, "get_boot_id", lambda: "restarted", raising=False)
+
+    drain_inline(OUTBOX)
+    expire_leases()
+    drain_inline(OUTBOX)
+
+    assert (connector.calls, count_warned()) == ([], 1)
