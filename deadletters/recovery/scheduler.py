@@ -65,14 +65,19 @@ BREAKER_SCANS = 3
 BREAKER_SHARE = 0.5
 BREAKER_WINDOW = timedelta(hours=1)
 
-# The runs of one scan have the same `starts_at`. A connector's unconfirmed redelivery may have failed as a new letter.
+# The runs of one scan have the same `starts_at`. A redelivered message can fail without its token, and is then a new
+# letter with the same digest.
 _RECENT_SCANS_SQL = """
 SELECT starts_at, letters, recent,
        (SELECT count(*) FROM deadletters_recovery_items i
          WHERE recent > 0 AND i.run_id = ANY (run_ids)
-           AND (i.state IN ('waiting', 'sent', 'skipped', 'recovered') OR i.state = 'redelivered' AND is_outbox))
+           AND (i.state IN ('waiting', 'sent', 'skipped', 'recovered') OR i.state = 'redelivered' AND (
+                SELECT l.origin ->> 'digest' FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id) IN (
+                SELECT n.origin ->> 'digest' FROM wh_dead_letters n
+                 WHERE n.source_table = source AND n.dead_lettered_at > scans.created_at
+                 ORDER BY n.dead_lettered_at LIMIT 10000) IS NOT TRUE))
   FROM (SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')) AS letters, sum(recent_failure_count) AS recent,
-               array_agg(run_id) AS run_ids, bool_and(sources = '{wh_outbox}') AS is_outbox
+               array_agg(run_id) AS run_ids, min(sources[1]) AS source, max(created_at) AS created_at
           FROM deadletters_recovery_runs
          WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
            AND (%s::text = ANY (sources)) IS NOT FALSE

@@ -14,6 +14,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.registry import handles
 from queues.testing import drain
+from tests.support.connectors import configure_memory_connector
 from tests.support.html import get_text
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 from tests.support.urls import get_url
@@ -101,6 +102,7 @@ def advance_one_minute() -> None:
     """Move all timestamps one minute into the past."""
     minute = timedelta(minutes=1)
     RecoveryRun.objects.update(starts_at=F("starts_at") - minute, created_at=F("created_at") - minute)
+    RecoveryItem.objects.update(created_at=F("created_at") - minute)
     DeadLetter.objects.update(dead_lettered_at=F("dead_lettered_at") - minute)
 
 
@@ -139,24 +141,41 @@ def test_suspension_of_one_source_does_not_postpone_another(admin_client):
 
 
 @pytest.mark.parametrize(
-    ("source", "state", "minutes", "is_suspended"),
+    ("source", "state", "is_suspended"),
     [
-        ("wh_inbox", ItemState.WAITING, 1, False),
-        ("wh_inbox", ItemState.RECOVERED, 1, False),
-        ("wh_inbox", ItemState.FAILED_DIFFERENTLY, 1, True),
-        ("wh_outbox", ItemState.REDELIVERED, 1, False),
-        ("rabbitmq", ItemState.REDELIVERED, 1, True),
-        ("rabbitmq", ItemState.REDELIVERED, 10, False),
+        ("wh_inbox", ItemState.WAITING, False),
+        ("wh_inbox", ItemState.RECOVERED, False),
+        ("wh_inbox", ItemState.FAILED_DIFFERENTLY, True),
+        ("wh_outbox", ItemState.REDELIVERED, False),
     ],
 )
-def test_suspension_depends_on_the_outcomes_of_the_recoveries(source, state, minutes, is_suspended):
+def test_suspension_depends_on_the_outcomes_of_the_recoveries(source, state, is_suspended):
     for _ in range(4):
         create_due_letter(dead_lettered_at=timezone.now(), failure_reason=5)
         scan()
         dispatch_runs(30)
-        for _ in range(minutes):
-            advance_one_minute()
+        advance_one_minute()
     RecoveryRun.objects.update(sources=[source])
     RecoveryItem.objects.update(state=state)
 
     assert scheduler.get_status(source=source).is_suspended is is_suspended
+
+
+@pytest.mark.parametrize(
+    ("bodies", "minutes", "is_suspended"), [("abcd", 1, False), ("aaaa", 1, True), ("aaaa", 10, False)]
+)
+def test_redelivery_without_a_receipt_fails_only_if_its_message_returns(settings, bodies, minutes, is_suspended):
+    connector = configure_memory_connector(settings)
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, max_recoveries=3, cooldown_seconds=0)
+    for body in bodies:
+        letter = connector.add(body=body.encode())
+        DeadLetter.objects.filter(pk=letter.pk).update(next_recovery_at=timezone.now())
+        scan()
+        dispatch_runs(30)
+        drain("wh_outbox")
+        for _ in range(minutes):
+            advance_one_minute()
+    connector.add(body=body.encode())
+
+    assert RecoveryItem.objects.filter(state=ItemState.REDELIVERED).count() == 4
+    assert scheduler.get_status(source="memory").is_suspended is is_suspended
