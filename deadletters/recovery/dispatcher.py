@@ -176,7 +176,7 @@ def _send(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     limit = min(counts.get_capacity(run, plan), int(tokens), MAX_ITEMS_PER_STEP)
     if limit < 1:
         return False
-    if plan.duplicates == Duplicates.SEQUENTIAL and (skipped := store.skip_unconfirmed_calls(run)):
+    if plan.duplicates != Duplicates.CONCURRENT and (skipped := store.skip_unconfirmed_calls(run)):
         counts.waiting -= skipped
         return True
     send_items = patching.send_items if run.patch else store.send_items

@@ -19,6 +19,7 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
 from deadletters.core.wakeups import wake_dispatcher_after
+from deadletters.letters.services.transitions import lock_calls
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -35,7 +36,7 @@ log = get_logger(__name__)
 
 MIN_INTERVAL = timedelta(seconds=15)
 MAX_INTERVAL = timedelta(minutes=10)
-"""Also the longest timeout of a probe, so that a lost probe delays the next no more than a failed one does."""
+"""Also the longest wait for a probe, so that a lost probe delays the next no more than a failed one does."""
 MAX_CANDIDATES = 20
 """Items that one step tries to send, if they turn out to be held or changed."""
 REFUNDS = 6
@@ -97,8 +98,8 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     # Read these first. A letter that fails in between then counts as in flight, or as waiting, but never as neither.
     sent = run.items.filter(state=ItemState.SENT)
     in_flight = sent.exists()
-    # A handler's delay postpones the timeout of a probe, but must not postpone the next probe any further.
-    awaits_probe = sent.filter(Q(delayed_until=None) | Q(sent_at__gt=now - MAX_INTERVAL), is_probe=True).exists()
+    # A probe can have a later timeout, for example after a handler's delay. That must not postpone the next probe.
+    awaits_probe = sent.filter(sent_at__gt=now - MAX_INTERVAL, is_probe=True).exists()
     store.withdraw_blocked_items(run.pk)
     return_failed_items(run, sent_before=now)
 
@@ -113,7 +114,7 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
         return True
     if awaits_probe or now < min(run.next_probe_at, run.wait_ends_at):
         return False
-    if plan.duplicates == Duplicates.SEQUENTIAL:
+    if plan.duplicates != Duplicates.CONCURRENT:
         store.skip_unconfirmed_calls(run)
     if not run.items.filter(state=ItemState.WAITING).exists():
         if not in_flight:
@@ -228,12 +229,13 @@ def _find_probes(run: RecoveryRun, limit: int, *, near: int | None, prefer: str 
 
 def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     assert run.waiting_since
-    plan = replace(plan, deadline_seconds=min(plan.deadline_seconds, int(MAX_INTERVAL.total_seconds())))
+    if plan.duplicates != Duplicates.NEWEST:  # Otherwise the run must see the probe succeed, to close its duplicates.
+        plan = replace(plan, deadline_seconds=min(plan.deadline_seconds, int(MAX_INTERVAL.total_seconds())))
     # Any single order would let bad letters starve good ones. So take turns: newest, longest waiting, newest, random.
     turns = [("newest", LAST_POSITION), ("longest_wait", 0), ("newest", LAST_POSITION), ("", None)]
     prefer, near = turns[run.probe_count % len(turns)]
     candidates = _find_probes(run, MAX_CANDIDATES, near=near, prefer=prefer)
-    if not store.lock_calls():
+    if not lock_calls():
         wake_dispatcher_after(store.LOCKED_RETRY_SECONDS)
         return False
     sendable = set(store.get_sendable_items(run, plan).filter(pk__in=candidates).values_list("pk", flat=True))

@@ -22,10 +22,10 @@ from deadletters.common.text import make_storable
 from deadletters.connectors import destinations
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
-from deadletters.core.rights import get_allowed_sources
+from deadletters.core.rights import describe_sources, get_allowed_sources
 from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope
 from deadletters.letters.queries import listing
-from deadletters.models import RecoveryRun, RunKind, RunState
+from deadletters.models import DeadLetter, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import probes, snapshot, store
@@ -163,7 +163,7 @@ def start(
 
     Raises:
         ValidationError: `count` is missing or wrong, there are unacknowledged warnings ("has_warnings"), or the plan
-            waits for a canary that its source cannot confirm.
+            depends on a success that its source cannot confirm.
         StaleChange: `row_version` is given and the run has changed since that version.
     """
     actor, run = _lock_unstarted(user, run_id, row_version)
@@ -171,6 +171,7 @@ def start(
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
         authorize(user, permissions.TRIAGE, sources=run.sources)
+        _check_receipts(run)
     if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
         raise field_error("wait_seconds", refusal)
     waiting = runs.count_waiting(run_id)
@@ -259,6 +260,17 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
     else:
         store.update_run(run_id, state=RunState.RUNNING)  # The dispatcher skips the items in batches.
     _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent}, reason)
+
+
+def _check_receipts(run: RecoveryRun) -> None:
+    """Refuse to send only the newest of identical calls if nothing would confirm its success."""
+    calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
+    letters = DeadLetter.objects.filter(
+        pk__in=calls, source_table__in=probes.find_unconfirmed_sources(run.sources or ())
+    )
+    if sources := sorted(letters.values_list("source_table", flat=True).order_by().distinct()):
+        problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
+        raise field_error("duplicates", problem % {"sources": describe_sources(sources)})
 
 
 def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: Any) -> RecoveryRun:

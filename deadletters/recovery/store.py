@@ -10,6 +10,7 @@ from django.db.models.functions import Now
 
 from deadletters.connectors import destinations
 from deadletters.core.wakeups import wake_dispatcher_after
+from deadletters.letters.services.transitions import lock_calls
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Duplicates, Plan
@@ -35,15 +36,28 @@ UPDATE deadletters_recovery_items SET is_canary = true
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, item_id LIMIT %s))
 """
 
-# The calls of a run that have timed out, or may have been published.
-_UNCONFIRMED_CALLS_SQL = """
+# The calls of a run that have timed out, or may have been published. Those of other recoveries count for an hour,
+# unless their letter has been closed, or is in this run, whose operator has then acknowledged its warning.
+_UNCONFIRMED_CALLS_SQL = f"""
 SELECT i.call_id FROM deadletters_recovery_items i
  WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL
    AND (i.state = 'timed_out' OR i.reason = 'refused' AND EXISTS (
         SELECT FROM deadletters_recovery_tokens t
          WHERE t.dead_letter_id = i.dead_letter_id AND t.item_id = i.item_id
            AND t.sent_at IS NOT NULL AND t.failed_at IS NULL OFFSET 0))
-"""
+UNION ALL
+SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
+         WHERE l.dead_letter_id = o.dead_letter_id
+           AND (l.recovery_status IN ({RecoveryStatus.PENDING}, {RecoveryStatus.HELD})) IS TRUE)
+  FROM deadletters_occurrences o
+ WHERE o.recovery_ended_at > now() - interval '1 hour' AND o.outcome IN ('timed_out', 'refused')
+   AND EXISTS (SELECT FROM deadletters_recovery_tokens t
+                WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
+                  AND t.sent_at IS NOT NULL AND t.failed_at IS NULL AND t.confirmed_at IS NULL OFFSET 0)
+   AND NOT EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+                    WHERE i.dead_letter_id = o.dead_letter_id AND i.run_id = %s AND r.kind = 'manual'
+                      AND r.snapshot_at > o.recovery_ended_at AND i.reason <> 'has_warnings' OFFSET 0)
+"""  # noqa: S608 - built from constants
 
 # The items cover a letter that a patch has changed. The letters cover a recovery without a run, or after its timeout.
 _IS_CALL_FREE_SQL = f"""
@@ -89,11 +103,6 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
     return send_batch(run, plan, item_ids) if item_ids else ({}, 0)
 
 
-def lock_calls() -> bool:
-    """Keep other runs from finding the same calls free, until the transaction ends. Return False if one is looking."""
-    return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.send_calls'))"))
-
-
 def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
     """Return the waiting items whose call is not in flight in any run. With a patch, nor may their stream be."""
     items = run.items.filter(state=ItemState.WAITING)
@@ -101,7 +110,7 @@ def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
         busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
         items = items.exclude(stream_id__in=busy_streams)
     if plan.duplicates != Duplicates.CONCURRENT:
-        items = items.filter(RawSQL(_IS_CALL_FREE_SQL, [run.pk], BooleanField()))  # noqa: S611 - a constant
+        items = items.filter(RawSQL(_IS_CALL_FREE_SQL, [run.pk] * 2, BooleanField()))  # noqa: S611 - a constant
     return items
 
 
@@ -123,7 +132,7 @@ def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:
 
 def skip_unconfirmed_calls(run: RecoveryRun) -> int:
     """Skip the items whose call may still be running, and return their number."""
-    call_ids = {call_id for (call_id,) in fetch_all(_UNCONFIRMED_CALLS_SQL, [run.pk])}
+    call_ids = {call_id for (call_id,) in fetch_all(_UNCONFIRMED_CALLS_SQL, [run.pk] * 2)}
     items = run.items.filter(state=ItemState.WAITING, call_id__in=call_ids)
     return items.update(state=ItemState.SKIPPED, reason=ItemReason.DUPLICATE_UNKNOWN, ended_at=Now())
 

@@ -1,4 +1,4 @@
-"""Wrappers for the SQL functions that recover a letter and unblock its stream.
+"""Wrappers for the SQL that recovers a letter, checks its call and unblocks its stream.
 
 Their locks last until the caller's transaction ends. They do not check permissions or write audit entries.
 """
@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from uuid import UUID
 
+from deadletters.models import ItemState, RecoveryItem, RunState
 from queues.db import execute, fetch_value
 
 
@@ -22,6 +23,7 @@ class RecoverResult(StrEnum):
     UNSUPPORTED = "unsupported"  # There is no queue for the letter's source.
     NO_DESTINATION = "no_destination"  # See `DeadLetter.unrecoverable_reason`.
     HAS_WARNINGS = "has_warnings"  # The user has not acknowledged them.
+    SAME_CALL_RUNNING = "same_call_running"  # A run is sending an identical call.
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
     LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
 
@@ -30,6 +32,21 @@ def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
     """Put the letter's message back in its queue. Return None if there is no such letter. See `sql/recover.sql`."""
     code = fetch_value("SELECT recover_dead_letter(%s, %s)", [dead_letter_id, actor])
     return None if code is None else RecoverResult(code)
+
+
+def lock_calls() -> bool:
+    """Keep others from finding the same calls free, until the transaction ends. Return False if one is looking."""
+    return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.send_calls'))"))
+
+
+def is_call_in_run(dead_letter_id: UUID) -> bool:
+    """Return True if a run has sent a call that is identical to a letter's, or may be sending it at this moment."""
+    sql = "SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l WHERE l.dead_letter_id = %s"
+    if not (call_id := fetch_value(sql, [dead_letter_id])):
+        return False
+    items = RecoveryItem.objects.filter(call_id=call_id).exclude(dead_letter_id=dead_letter_id)
+    may_be_next = not lock_calls() and items.filter(state=ItemState.WAITING, run__state=RunState.RUNNING).exists()
+    return may_be_next or items.filter(state=ItemState.SENT).exists()
 
 
 def unblock_streams(dead_letter_ids: Sequence[UUID]) -> None:

@@ -95,6 +95,8 @@ def recover(
     warnings = [] if blocking_status or letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
     if warnings and not acknowledge_warnings:
         result = RecoverResult.HAS_WARNINGS
+    elif not blocking_status and transitions.is_call_in_run(letter.pk):
+        result = RecoverResult.SAME_CALL_RUNNING
     else:
         result = RecoverResult(blocking_status or transitions.recover(letter.pk, actor.name) or "")
     after = {"outcome": str(result), **({"warnings": len(warnings)} if warnings else {})}

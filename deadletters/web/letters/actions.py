@@ -45,6 +45,9 @@ RECOVER_MESSAGES = {
     RecoverResult.REDELIVERED: gettext_lazy("Not sent: %(by)s already redelivered this letter at %(at)s."),
     RecoverResult.NO_DESTINATION: gettext_lazy("Not sent: the letter has no destination. Its page says what to do."),
     RecoverResult.HAS_WARNINGS: gettext_lazy("Not sent: %(warnings)s To send it anyway, recover it on its own page."),
+    RecoverResult.SAME_CALL_RUNNING: gettext_lazy(
+        "Not sent: a run is sending an identical call. Wait for its outcome."
+    ),
     RecoverResult.BROKEN: gettext_lazy("Not sent: the database rejected the message."),
     RecoverResult.LOCKED: gettext_lazy("Not sent: another transaction has locked the message. Try again later."),
 }

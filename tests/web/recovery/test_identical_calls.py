@@ -17,7 +17,7 @@ from deadletters.letters import search
 from deadletters.letters import services as letter_services
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.services.edit import save_version
-from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, Occurrence, OperatorAction, RecoveryItem, RecoveryStatus, RunState
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import scheduler, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -31,6 +31,7 @@ from queues.core.payloads import encode_bytes
 from queues.db import execute
 from tests.support import shell, waiting
 from tests.support.api import APIClient
+from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, select
 from tests.support.locking import open_connection
@@ -225,6 +226,86 @@ def test_the_others_stay_open_after_an_unknown_outcome(worker, operator, plan):
     assert finish(worker) == []
     assert get_run(run_id).has_ended
     assert sorted(get_statuses()) == [OPEN, OPEN, HELD]
+
+
+def time_out(worker, operator, letter):
+    start_run(operator, Letters(ids=[letter.pk]))
+    publish(worker)
+    waiting.pass_time(timedelta(hours=2))
+    timeouts.sweep()
+
+
+@pytest.mark.parametrize("plan", [Plan(), NEWEST, waiting.WAITING_PLAN])
+def test_another_run_skips_a_call_that_has_just_timed_out(worker, operator, plan):
+    first, second = add(worker, "ab")
+    time_out(worker, operator, first)
+    run_id = start_run(operator, Letters(ids=[second.pk]), plan)
+
+    assert finish(worker) == []
+    assert get_run(run_id).has_ended
+    assert get_run(run_id).items.get().reason == "duplicate_unknown"
+
+
+@pytest.mark.parametrize("change", ["give_up", "time"])
+def test_a_timeout_stops_blocking_its_call(worker, operator, change):
+    first, second = add(worker, "ab")
+    time_out(worker, operator, first)
+    if change == "time":
+        Occurrence.objects.update(recovery_ended_at=F("recovery_ended_at") - timedelta(hours=2))
+    else:
+        triage(first, change)
+    start_run(operator, Letters(ids=[second.pk]))
+
+    assert finish(worker) == ["b"]
+
+
+@pytest.mark.parametrize(("plan", "rounds"), [(Plan(), ["a", "b"]), (NEWEST, ["b"])])
+def test_a_run_that_acknowledges_the_unknown_outcome_sends_the_call(worker, operator, plan, rounds):
+    first, _ = add(worker, "ab")
+    time_out(worker, operator, first)
+    run_id = services.prepare(user=operator, scope=LETTERS)
+    services.start(user=operator, run_id=run_id, plan=plan, acknowledge_warnings=True)
+
+    assert finish(worker) == rounds
+
+
+def test_a_letter_is_not_recovered_on_its_own_while_a_run_sends_its_call(page, worker, operator):
+    first, second = add(worker, "ab")
+    (other,) = add(worker, "x", args=[1])
+    start_run(operator, Letters(ids=[first.pk]))
+    (recovery,) = publish(worker)
+
+    assert page.post(get_url("letter_recover", second)).status_code == 409
+    assert letter_services.recover(dead_letter_id=other.pk, user=operator).is_sent
+    worker.send(receipt(recovery["token"]))
+    assert letter_services.recover(dead_letter_id=second.pk, user=operator).is_sent
+
+
+def test_the_newest_can_be_a_slow_probe(worker, operator):
+    add(worker, "ab")
+    start_run(operator, LETTERS, Plan(duplicates="newest", wait_seconds=86_400))
+    (recovery,) = publish(worker)
+    waiting.pass_time(timedelta(minutes=20))
+    timeouts.sweep()
+    dispatch_runs(5)
+
+    worker.send(receipt(recovery["token"]))
+
+    assert (finish(worker), get_statuses()) == ([], [GIVEN_UP, RECOVERED])
+
+
+@pytest.mark.parametrize("is_call", [True, False])
+def test_sending_only_the_newest_is_refused_for_calls_without_receipts(page, settings, operator, is_call):
+    connector = configure_memory_connector(settings)
+    connector.add(type="sync"), connector.add(type="sync")
+    if is_call:
+        execute("""UPDATE wh_dead_letters SET origin = origin || '{"call": "1"}'""")
+    run = get_run(services.prepare(user=operator, scope=LETTERS))
+
+    response = page.post(get_url("run_start", run), {"row_version": run.row_version, "duplicates": "newest"})
+
+    assert get_run(run.pk).awaits_start is is_call
+    assert ("id_duplicates_error" in response.text) is is_call
 
 
 def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_probe(worker, operator):
