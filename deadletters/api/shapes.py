@@ -1,5 +1,7 @@
 """The shapes that only the API has. It shares the others with the exports and the command line."""
 
+from operator import itemgetter
+
 from django import forms
 
 from deadletters.api.bodies import get_field_name
@@ -42,7 +44,29 @@ def _paginate(row: Shape, **fields: Field) -> Shape:
     )
 
 
-LETTER = Shape("Letter", **export_letters.LETTER.fields, **get_triage_shape().fields)
+_LINKED_TASK = Shape("LinkedTask", task=Masked(itemgetter(0), help_text="`*` if unknown."), queue=Masked(itemgetter(1)))
+LETTER_RISKS = Shape(
+    "LetterRisks",
+    notices=List(Text(), help_text="Risks of recovering the letter now, which need no acknowledgement."),
+    new_route=Masked(null=True, help_text="The queue to which the task is now routed, if that has changed."),
+    linked_tasks=List(Nested(_LINKED_TASK), lambda letter: (letter.origin or {}).get("linked_tasks", [])),
+    is_unchecked=Boolean(lambda letter: "is_unchecked" in (letter.origin or {}), help_text="Its body is unreadable."),
+)
+LETTER = Shape("Letter", **export_letters.LETTER.fields, **get_triage_shape().fields, **LETTER_RISKS.fields)
+_RISK = Shape(
+    "Risk",
+    key=Text(),
+    title=Text(),
+    description=Text(),
+    letters=Integer("count", null=True, help_text="Null if the check failed."),
+    names=List(Masked(), help_text="The tasks, queues, fingerprints or messages that the description refers to."),
+)
+RUN_PREVIEW = Shape(
+    "RunPreview",
+    risks=List(Nested(_RISK)),
+    unsendable=Nested(Shape("Unsendable", held=Integer(), changed=Integer()), null=True),
+    scan_limit=Integer(null=True, help_text="Set if only this many letters were checked."),
+)
 OUTCOME = Shape("Outcome", dead_letter_id=Id(), outcome=Text())
 REPORT_OUTCOME = Shape(
     "ReportOutcome", dead_letter_id=Id(), outcome=Choice({each.value: each for each in ImportOutcome})

@@ -21,6 +21,7 @@ endpoints = [
     path("subjects/erasure/", views.SubjectErasure.as_view(), name="subject_erasure"),
     path("runs/", views.RunList.as_view(), name="run_list"),
     path("runs/<uuid:run_id>/", views.RunDetail.as_view(), name="run_detail"),
+    path("runs/<uuid:run_id>/preview/", views.RunPreview.as_view(), name="run_preview"),
     path("runs/<uuid:run_id>/items/", views.RunItems.as_view(), name="run_items"),
     path("runs/<uuid:run_id>/start/", views.RunStart.as_view(), name="run_start"),
     path("runs/<uuid:run_id>/pause/", views.RunPause.as_view(), name="run_pause"),

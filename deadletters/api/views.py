@@ -44,6 +44,7 @@ from deadletters.letters.queries import detail, listing
 from deadletters.models import DeadLetter, DeadLetterSubject, Note
 from deadletters.recovery import services as run_services
 from deadletters.recovery.plan import Plan
+from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
 from deadletters.reports import export_queries
@@ -101,7 +102,8 @@ class LetterDetail(Endpoint):
         """Read a letter with its history and masked payload."""
         letter = detail.get_letter(dead_letter_id)
         group = lookup.get_by_fingerprint(letter.error_fingerprint or "", letter.error_fingerprint_version)
-        return serialize_detail(letter) | shapes.get_triage_shape().serialize(letter, group_id=group and group.pk)
+        triage = shapes.get_triage_shape().serialize(letter, group_id=group and group.pk)
+        return serialize_detail(letter) | triage | shapes.LETTER_RISKS.serialize(letter, **detail.get_notices(letter))
 
     @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.OUTCOME)
     def patch(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
@@ -239,6 +241,13 @@ class RunDetail(Endpoint):
     def get(self, _request: Request, run_id: UUID) -> JSON:
         """Read a run's state and totals, and what it is waiting for."""
         return _serialize_run(run_id)
+
+
+class RunPreview(Endpoint):
+    @Operation(id="preview_run", response=shapes.RUN_PREVIEW)
+    def get(self, _request: Request, run_id: UUID) -> JSON:
+        """Read the risks of sending a run's waiting letters now, as its page shows them."""
+        return shapes.RUN_PREVIEW.serialize(build_preview(runs.get_run(run_id).pk))
 
 
 class RunItems(Endpoint):

@@ -1,16 +1,23 @@
 """Fit a stored call to the signature that its task has now. See `common.calls` for the stored names."""
 
+import ast
+import re
+import weakref
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from inspect import Parameter, Signature
+from functools import lru_cache
+from inspect import Parameter, Signature, getargs, getsource
 from itertools import islice
+from textwrap import dedent
+from types import CodeType
 from typing import Any
 
-from celery import Celery, Task
+from celery import Celery, Task, signals
 
 from deadletters.common.calls import describe_parameters, get_linked_parameters, name_positions, read_signature
 
-_TRANSPARENT_PACKAGES = ("celery", "contextlib", "sentry_sdk")
-"""Their wrappers pass on exactly the arguments that they get."""
+_TRANSPARENT_PACKAGES = ("celery", "contextlib", "deadletters", "sentry_sdk")
+"""Their wrappers and signal handlers pass on exactly the arguments that they get."""
+_NEXT_CALL = r"self\.run\(|super\([\w, ]*\)\.__call__\(|[\w.]+\.__call__\(self, "
 _PLAIN_TYPES = (type(None), bool, int, float, str)
 """A default of these types can fill a gap between positional arguments, because every serializer keeps it."""
 _ROW_TASKS = ("celery.map", "celery.starmap", "celery.chunks")
@@ -162,8 +169,10 @@ def _check_fit(signature: Signature, count: int, keywords: Collection[str], supp
         if parameter.default is Parameter.empty and not (is_variable or is_given or name in (supplied or ())):
             raise SignatureChanged(f'The call has no value for "{name}".')
     if supplied is None:
-        # Libraries carry context in private keywords, which their signal handlers remove.
+        # Libraries carry context in private keywords, and applications in any. Their signal handlers remove them.
         names = [name for name in keywords if not str(name).startswith("_")]
+        if _has_prerun_handler():
+            names = [name for name in names if name in signature.parameters]
         try:
             signature.bind_partial(*range(count), **dict.fromkeys(names))
         except TypeError as error:
@@ -179,7 +188,29 @@ def _find_wrappers(task: Task) -> Iterator[bool]:
         for _ in range(_MAX_WRAPPERS):
             wrapped, code = getattr(function, "__wrapped__", None), getattr(function, "__code__", None)
             module = getattr(function, "__globals__", {}).get("__name__", "")  # `wraps` overwrites `__module__`.
-            if (wrapped or index) and module.partition(".")[0] not in _TRANSPARENT_PACKAGES:
+            is_transparent = module.partition(".")[0] in _TRANSPARENT_PACKAGES or (index and _only_delegates(code))
+            if (wrapped or index) and not is_transparent:
                 yield bool(code and set(code.co_varnames[: code.co_argcount]) - {"self", "task"})
             if (function := wrapped) is None:
                 break
+
+
+@lru_cache
+def _only_delegates(code: CodeType) -> bool:
+    """Return True if the source of a `__call__` uses its arguments only to pass them to the task, as Flask's does."""
+    try:
+        nodes = list(ast.walk(ast.parse(dedent(getsource(code)))))
+    except (OSError, SyntaxError, TypeError):
+        return False
+    own, args, kwargs = getargs(code)
+    pattern = rf"({_NEXT_CALL})\*{args}, \*\*{kwargs}\)"
+    calls = sum(isinstance(node, ast.Call) and bool(re.fullmatch(pattern, ast.unparse(node))) for node in nodes)
+    uses = sum(isinstance(node, ast.Name) and node.id in (args, kwargs) for node in nodes)
+    return own == ["self"] and uses == 2 * calls > 0
+
+
+def _has_prerun_handler() -> bool:
+    """Return True if a handler of `task_prerun` may change the keyword arguments."""
+    handlers = (each() if isinstance(each, weakref.ref) else each for _key, each in signals.task_prerun.receivers)
+    modules = (str(getattr(handler, "__module__", "")) for handler in handlers if handler)
+    return any(module.partition(".")[0] not in _TRANSPARENT_PACKAGES for module in modules)

@@ -13,6 +13,8 @@ from deadletters.common.tokens import TOKEN_HEADER
 
 EXPECTED_KEY = "listed_in_throws"
 """The key of a failure's detail that is true if the task lists the exception in `throws`."""
+SIGNATURE_CHANGED = "signature_changed"
+"""The code of the only refusal that a recovery by position overrides."""
 CELERY_FORMAT = "celery"
 """The `message_format` of a task."""
 JSON_TYPE, MSGPACK_TYPE = READABLE_TYPES = ("application/json", "application/x-msgpack")

@@ -41,6 +41,7 @@ from deadletters.client.messages import (
     RECOVERED_TASK_HEADER,
     REDELIVERED_HEADER,
     ROUTING_HEADER,
+    SIGNATURE_CHANGED,
     Recovery,
     extend_time_limit,
     find_queues,
@@ -254,7 +255,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         """Also keep a task out of the pool if it is refused, or has reached `max_worker_deaths`."""
         if self.refusal and self.recovery:
             if not self.acknowledged:
-                self.consumer.refuse(self.type, self.recovery, "signature_changed", self.refusal)
+                self.consumer.refuse(self.type, self.recovery, SIGNATURE_CHANGED, self.refusal)
                 state.task_ready(self)
                 self.acknowledge()
             return True

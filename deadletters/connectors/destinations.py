@@ -22,7 +22,7 @@ from deadletters.core.exceptions import field_error
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus, SourceWorker
 from deadletters.models.letters import IS_ROUTABLE
 from deadletters.policies.decisions import apply_policies
-from queues.db import fetch_value
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 BATCH_SIZE = 500
@@ -34,6 +34,10 @@ COLUMNS = ("destination", "origin", "row_version")
 DEFAULT_EXCHANGE_NOTICE = gettext_noop(
     "A recovery arrives through the default exchange, with its original routing key. If the consumer retries by "
     "publishing to the exchange and routing key of the delivery, that retry is lost."
+)
+UNNAMED_NOTICE = gettext_noop(
+    "Some arguments have no names, for example because a decorator does not use functools.wraps. No worker can check "
+    "them, so make sure that the task still takes them in the same order."
 )
 
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
@@ -145,9 +149,13 @@ def get_notices(letter: DeadLetter) -> list[str]:
     if letter.is_celery_task and workers.exclude(checks__contains=["signature"]).exists():
         notices.append(_("A worker's client is too old to check whether the task's parameters or route have changed."))
     sql = """
-        SELECT deadletters_keeps_routing_key(metadata, origin, destination) FROM wh_dead_letters
-         WHERE dead_letter_id = %s
+        SELECT deadletters_keeps_routing_key(metadata, origin, destination),
+               deadletters_has_unnamed_arguments(metadata, origin, envelope)
+          FROM wh_dead_letters WHERE dead_letter_id = %s
     """
-    if connector.uses_default_exchange and fetch_value(sql, [letter.pk]):
+    keeps_routing_key, has_unnamed_arguments = next(iter(fetch_all(sql, [letter.pk])), (False, False))
+    if has_unnamed_arguments:
+        notices.append(_(UNNAMED_NOTICE))
+    if connector.uses_default_exchange and keeps_routing_key:
         notices.append(_(DEFAULT_EXCHANGE_NOTICE))
     return [notice % {"queue": mask_text(letter.destination)} for notice in notices]

@@ -31,9 +31,7 @@ SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'id
        l.origin ? 'route'
            AND (l.origin -> 'route' ? 'chosen' OR l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}'),
        t.sent_at IS NOT NULL,
-       CASE WHEN l.origin ->> 'message_format' = '{CELERY_FORMAT}' AND NOT t.by_position AND (
-                 SELECT (SELECT r.plan ->> 'by_position' FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id)
-                   FROM deadletters_recovery_items i WHERE i.item_id = t.item_id) IS DISTINCT FROM 'true'
+       CASE WHEN l.origin ->> 'message_format' = '{CELERY_FORMAT}' AND NOT t.by_position
             THEN l.metadata ->> 'parameters' END,
        CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.source_reason END
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)

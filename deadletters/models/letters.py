@@ -494,7 +494,7 @@ class RecoveryToken(models.Model):
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
         cycle: The delivery cycle that the recovery starts.
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
-        by_position: As in a run's plan, for a letter that was recovered on its own.
+        by_position: The message is sent without its parameter names, because an operator has overridden a refusal.
         sent_at: When the other system accepted the message, or it became unknown whether it has the message.
         failed_at: When the message last failed, by the source's clock if possible.
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.

@@ -50,7 +50,7 @@ class Plan:
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
             holding it as a failure. Does not apply to tasks in `fail_on_logged_error`, or to `report_failure()`.
-        by_position: Send Celery tasks without their parameter names, so that workers neither bind nor refuse them.
+        by_position: Send the Celery tasks whose arguments a worker has refused without their parameter names.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -158,7 +158,7 @@ class Plan:
         if self.accept_logged_errors:
             parts.append(_("accepting logged errors"))
         if self.by_position:
-            parts.append(_("passing arguments by position"))
+            parts.append(_("passing refused arguments by position"))
         return ", ".join(parts)
 
 

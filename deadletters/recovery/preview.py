@@ -10,7 +10,7 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE
+from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE, UNNAMED_NOTICE
 from deadletters.core.sections import load_section
 from deadletters.letters.queries.notes import get_related_notes
 from deadletters.models import ItemState, Note, RecoveryRun, RunState
@@ -51,6 +51,11 @@ _RISK_LABELS = {
     "unchecked": (
         gettext_noop("The dashboard cannot check these messages"),
         gettext_noop("A pickle, for example, can have other arguments and start other tasks than its letter shows."),
+    ),
+    "unnamed": (gettext_noop("The arguments cannot be checked"), UNNAMED_NOTICE),
+    "refused": (
+        gettext_noop("A worker has refused their arguments"),
+        gettext_noop("Recovering by position overrides these refusals, and affects no other letters."),
     ),
     "warnings": (
         gettext_noop("Letters with warnings"),
@@ -188,12 +193,10 @@ def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
 
 
 def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -> Iterator[Risk]:
-    linked, unchecked = _load(risks.find_linked_and_unchecked, run_id) or (None, None)
     results = {
         "handled_before": _load(risks.find_handled_before, run_id),
         "expected": _load(risks.find_expected, run_id),
-        "linked": linked,
-        "unchecked": unchecked,
+        **(_load(risks.find_task_risks, run_id) or dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])),
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": _load(risks.find_failing_now, run_id, now),
         "stream_blocked": _load(risks.find_blocked, run_id),

@@ -8,10 +8,12 @@ from django.db.models import BooleanField, F, QuerySet
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
+from deadletters.client.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.letters.services.transitions import lock_calls
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind, RunState
+from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Duplicates, Plan
 from queues.db import execute, fetch_all, fetch_value
@@ -141,15 +143,19 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     """Send the given waiting items, or none if `lock_groups` fails. The result is that of `send_items`."""
     if not lock_groups(item_ids):
         return {}, 0
+    letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
     if not run.destination:
-        letter_ids = RecoveryItem.objects.filter(pk__in=item_ids).values("dead_letter_id")
         destinations.refresh(DeadLetter.objects.filter(pk__in=letter_ids))
     if plan.is_in_canary(run):
         RecoveryItem.objects.filter(pk__in=item_ids, is_canary=False).update(is_canary=True)
     build = run.generation if run.kind == RunKind.BUILD_RETRY else None
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
+    # Sending removes a refusal. One that is newer than the preview has changed its letter, which is then skipped.
+    refused = DeadLetter.objects.filter(pk__in=letter_ids, origin__refusal__code=SIGNATURE_CHANGED)
+    refused_ids = list(refused.values_list("pk", flat=True)) if plan.by_position else []
     counts = dict(fetch_all("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params))
+    RecoveryToken.objects.filter(dead_letter__in=refused_ids, item_id__in=item_ids).update(by_position=True)
     skipped = counts.pop(None, 0)
     return counts, skipped
 

@@ -144,6 +144,7 @@ API_RULES = {
     "run_list": {"GET": _VIEW, "POST": _RECOVER},
     "run_detail": {"GET": _VIEW},
     "run_items": {"GET": _VIEW},
+    "run_preview": {"GET": _VIEW},
     "run_start": {"POST": _RECOVER},
     "run_pause": {"POST": _RECOVER},
     "run_resume": {"POST": _RECOVER},

@@ -4,12 +4,14 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
+from uuid import UUID
 
 from django.db.models import Count
 from django.utils import timezone
 
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
+from deadletters.letters.queries.detail import MANUAL_LINKS
 from deadletters.models import DeadLetter, DeadLetterSubject
 from deadletters.models.subjects import IS_AMONG_FIRST
 
@@ -61,3 +63,11 @@ def get_recent_letters(filters: LetterFilter) -> RecentLetters:
         builds=Counter(letter.generation for letter in letters if letter.generation).most_common(TOP_VALUES),
         subjects=list(subjects[:TOP_VALUES]),
     )
+
+
+def list_manual_links(group_id: UUID) -> list[str]:
+    """Return the linked tasks that keep a group's newest open letters out of automatic recovery."""
+    querysets = listing.get_querysets(LetterFilter(group=str(group_id), status="open"), timezone.now())
+    letters = DeadLetter.objects.filter(pk__in=[letter.pk for letter in listing.fetch(querysets, None, SAMPLE_SIZE)])
+    links = letters.filter(origin__has_key="linked_tasks").values_list(MANUAL_LINKS, flat=True)
+    return sorted({name for names in links for name in names})

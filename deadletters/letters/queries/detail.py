@@ -15,7 +15,9 @@ from django.db.models.functions import Left
 
 from deadletters.client.messages import EXPECTED_KEY
 from deadletters.common.stack_traces import MAX_TEXT_LENGTH
+from deadletters.connectors import destinations, task_queues
 from deadletters.errors.error_lines import mask_error_line
+from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries.versions import get_versions
 from deadletters.models import (
     DeadLetter,
@@ -38,6 +40,7 @@ MAX_OCCURRENCES = 50
 MAX_NOTES = 100
 MAX_SUBJECTS = 200
 MAX_RUNS = 20
+MANUAL_LINKS = Func("pk", function="deadletters_get_manual_links", output_field=ArrayField(TextField()))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,8 +64,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     """
     letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
     letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
-    manual_links = Func("pk", function="deadletters_get_manual_links", output_field=ArrayField(TextField()))
-    letters = letters.annotate(manual_links=manual_links)
+    letters = letters.annotate(manual_links=MANUAL_LINKS)
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)
@@ -71,6 +73,14 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if letter.refusal:
         letter.origin["refusal"]["text"] = letter.masked_view.secrets.hide(letter.refusal)
     return cast(DeadLetter, letter)
+
+
+def get_notices(letter: DeadLetter) -> dict[str, Any]:
+    """Return the masked `notices` about recovering a letter now, and the `new_route` of its task or None."""
+    if not (letter.is_routable and ACTIONS["recover"].applies_to(letter)):
+        return {"notices": [], "new_route": None}
+    new_route = task_queues.find_new_route(letter) if letter.is_celery_task else None
+    return {"notices": destinations.get_notices(letter), "new_route": new_route}
 
 
 def get_secrets(letter: DeadLetter) -> Secrets:

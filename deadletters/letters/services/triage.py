@@ -15,6 +15,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
+from deadletters.client.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
@@ -82,11 +83,14 @@ def recover(
         PermissionDenied: The user may not recover letters.
         DeadLetter.DoesNotExist: There is no such letter.
         StaleChange: The letter no longer has `row_version`, or that version had another destination.
+        ValidationError: `by_position` is set, but no worker has refused the arguments.
     """
     action = ACTIONS["recover"]
     actor = authorize_letter(user, action.permission, dead_letter_id)
     letter = _lock_letter(dead_letter_id, row_version)
     blocking_status = action.get_blocking_status(letter)
+    if by_position and not blocking_status and letter.refusal_code != SIGNATURE_CHANGED:
+        raise field_error("by_position", _("applies only after a worker has refused the task's arguments"))
     if destination and not blocking_status:
         choose_destination(dead_letter_id=letter.pk, user=user, destination=destination, reason=reason)
         letter = _lock_letter(letter.pk, None)

@@ -143,7 +143,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
         "--by-position",
         action="store_true",
         default=None,
-        help="run Celery tasks even if their parameters have changed",
+        help="run the Celery tasks that a worker has refused because their parameters have changed",
     )
     group.add_argument(
         "--starts-at",

@@ -195,8 +195,7 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
     for risk in preview.risks:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"
-        if risk.key == "warnings":
-            yield from (f"    {mask_text(warning)}" for warning in risk.names)
+        yield from (f"    {mask_text(name)}" for name in risk.names)
     notes = load_notes(run)
     if notes is None:
         yield "  Warning: The notes could not be loaded."

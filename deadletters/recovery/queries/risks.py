@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.client.messages import EXPECTED_KEY, UNKNOWN_TASK
+from deadletters.client.messages import EXPECTED_KEY, SIGNATURE_CHANGED, UNKNOWN_TASK
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
@@ -117,23 +117,34 @@ def find_expected(run_id: UUID) -> Affected:
     return Affected(count=sum(count for _, count in rows), names=[task for task, _ in rows[:MAX_NAMES]])
 
 
-def find_linked_and_unchecked(run_id: UUID) -> tuple[Affected, Affected]:
-    """Find letters that can start other tasks, and those whose message the dashboard could not read."""
+def find_task_risks(run_id: UUID) -> dict[str, Affected]:
+    """Find, in one scan, letters with linked tasks, an unreadable message, or unnamed or refused arguments."""
     sql = """
-        SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked', count(*)
+        SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked',
+               deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope),
+               CASE WHEN l.origin #>> '{refusal, code}' = %(code)s THEN l.origin #>> '{refusal, text}' END, count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         WHERE l.origin ?| '{linked_tasks, is_unchecked}' GROUP BY 1, 2 ORDER BY 3, 1
+         WHERE l.origin ?| '{linked_tasks, is_unchecked, refusal}' OR l.origin ->> 'message_format' = 'celery'
+         GROUP BY 1, 2, 3, 4 ORDER BY 5, 1, 4
     """
     names: dict[str, None] = {}  # The rarest come first, because they are the surprising ones.
-    linked = unchecked = 0
-    for text, is_unchecked, count in query_items(sql, run_id):
+    refusals: Counter[str] = Counter()
+    linked = unchecked = unnamed = 0
+    for text, is_unchecked, is_unnamed, refusal, count in query_items(sql, run_id, code=SIGNATURE_CHANGED):
         links = json.loads(text or "[]")
         known = [f"{name} ({queue})" if queue else name for name, queue in links if name != UNKNOWN_TASK]
         names |= dict.fromkeys(known)
         linked += count if known else 0
         unchecked += count if is_unchecked or len(known) < len(links) else 0
-    shown = [*names][:MAX_LINKED_TASKS] + ["…"] * (len(names) > MAX_LINKED_TASKS)
-    return Affected(count=linked, names=shown), Affected(count=unchecked)
+        unnamed += count if is_unnamed else 0
+        if refusal is not None:
+            refusals[refusal] += count
+    return {
+        "linked": Affected(count=linked, names=_shorten([*names], MAX_LINKED_TASKS)),
+        "unchecked": Affected(count=unchecked),
+        "unnamed": Affected(count=unnamed),
+        "refused": Affected(count=refusals.total(), names=_shorten([*refusals], MAX_NAMES)),
+    }
 
 
 def find_warnings(run_id: UUID) -> Affected:
@@ -251,3 +262,7 @@ def _count_by_lane(type_counts: Iterable[TypeCount]) -> Counter[_Lane]:
 def _summarize(counts: Mapping[_Lane, int]) -> Affected:
     lanes = sorted(counts, key=lambda lane: (-counts[lane], lane.name))
     return Affected(count=sum(counts.values()), names=list(dict.fromkeys(lane.name for lane in lanes))[:MAX_NAMES])
+
+
+def _shorten(names: list[str], limit: int) -> list[str]:
+    return names[:limit] + ["…"] * (len(names) > limit)

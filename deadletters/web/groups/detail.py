@@ -172,6 +172,7 @@ def _get_header_context(
         "group": described(group),
         "row": row,
         "holders": lookup.get_groups_by_id(group.held_with).values(),
+        "manual_links": recent.list_manual_links(group.pk) if group.state == GroupState.FIXED else [],
         "is_muted": is_muted,
         "forms": forms,
         "filters": LetterFilter(group=str(group.pk), source=source_filter.source),

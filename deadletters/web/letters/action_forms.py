@@ -16,6 +16,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
+from deadletters.client.messages import SIGNATURE_CHANGED
 from deadletters.core import dates
 from deadletters.core.digests import get_digest
 from deadletters.core.fields import ReasonField
@@ -128,6 +129,10 @@ class RecoverForm(SendingForm):
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
         self.fields["digest"].required = bool(self.data.keys() - {"csrfmiddlewaretoken"})
+
+    def clean_by_position(self) -> bool:
+        """The refusal may have ended since the page was shown. The worker then checks the call again."""
+        return self.cleaned_data["by_position"] and self.letter.refusal_code == SIGNATURE_CHANGED
 
 
 class TriageActionForm(LetterActionForm):

@@ -17,7 +17,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.audit.log import authorize
 from deadletters.common.calls import read_arguments
-from deadletters.connectors import destinations, task_queues
+from deadletters.connectors import destinations
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.labels import display_name
@@ -200,10 +200,9 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "triage_forms": _get_triage_forms(request, letter, now),
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
+        "shows_destination": letter.is_routable and ACTIONS["recover"].applies_to(letter),
+        **queries.get_notices(letter),
     }
-    if letter.is_routable and ACTIONS["recover"].applies_to(letter):
-        context |= {"shows_destination": True, "destination_notices": destinations.get_notices(letter)}
-        context["new_route"] = letter.is_celery_task and task_queues.find_new_route(letter)
     if (filters := _get_list_filter(request)) is not None:
         context["list_filter"] = filters
         context["filter_objects"] = filter_objects.get_filter_objects(filters)

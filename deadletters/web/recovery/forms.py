@@ -63,8 +63,8 @@ class StartForm(VersionedActionForm):
     by_position = forms.BooleanField(
         label=_("Recover by position"),
         help_text=_(
-            "Every task of this run gets its arguments in the stored order, unchecked. Use this after a rename. If a "
-            "parameter was inserted, values reach the wrong parameters."
+            "Tasks whose arguments a worker has refused get them in the stored order, unchecked. Use this after a "
+            "rename. If a parameter was inserted, values reach the wrong parameters."
         ),
         required=False,
     )

@@ -1,9 +1,10 @@
 """Fitting a stored call to a task whose signature has changed."""
 
+from contextlib import nullcontext
 from functools import wraps
 
 import pytest
-from celery import Celery, Task
+from celery import Celery, Task, signals
 
 from deadletters.client.binding import SignatureChanged, bind_call, bind_workflow
 
@@ -29,6 +30,33 @@ def consume(function):
 class Injecting(Task):
     def __call__(self, *args, **kwargs):
         return self.run("db", *args, **kwargs)
+
+
+class FlaskTask(Task):
+    def __call__(self, *args: object, **kwargs: object) -> object:
+        with nullcontext():
+            return self.run(*args, **kwargs)
+
+
+class ContextTask(FlaskTask):
+    def __call__(self, *args, **kwargs):
+        return FlaskTask.__call__(self, *args, **kwargs)
+
+
+class Delegating(ContextTask):
+    def __call__(self, *values, **options):
+        return super().__call__(*values, **options)
+
+
+class Rebinding(Task):
+    def __call__(self, *args, **kwargs):
+        args = ("db", *args)
+        return self.run(*args, **kwargs)
+
+
+class Indirect(Task):
+    def __call__(self, *args, **kwargs):
+        return inject(self.run)(*args, **kwargs)
 
 
 @pytest.mark.parametrize(
@@ -97,7 +125,30 @@ def test_decorated_task_is_bound_if_the_call_leaves_no_room_for_other_arguments(
     assert bind_call(task, "a, b", [1, 2], {}) == bind_call(task, "a, b", [1], {"b": 2}) == ([1], {"b": 2})
 
 
-@pytest.mark.parametrize("options", [{"wrap": inject}, {"base": Injecting}])
+@pytest.mark.parametrize("base", [FlaskTask, ContextTask, Delegating])
+def test_base_class_that_only_passes_arguments_on_leaves_no_doubt(base):
+    task = create_task("a, new=0, b=0, c=0", base=base)
+
+    args, kwargs = bind_call(task, "a, b, c", [1, 2], {})
+
+    assert task(*args, **kwargs) == {"a": 1, "new": 0, "b": 2, "c": 0}
+
+
+def test_unknown_keyword_is_left_to_the_applications_signal_handler():
+    def remove_tenant(kwargs, **_):
+        del kwargs["tenant"]
+
+    task = create_task("a, new=0, b=0")
+    signals.task_prerun.connect(remove_tenant)
+    try:
+        assert task.apply(*bind_call(task, "a, b", [1, 2], {"tenant": 3})).get() == {"a": 1, "new": 0, "b": 2}
+        with pytest.raises(SignatureChanged):
+            bind_call(task, "a, removed", [1], {"removed": 2})
+    finally:
+        signals.task_prerun.disconnect(remove_tenant)
+
+
+@pytest.mark.parametrize("options", [{"wrap": inject}, {"base": Injecting}, {"base": Rebinding}, {"base": Indirect}])
 def test_injected_argument_matters_only_if_parameters_have_moved(options):
     for signature in ("db, a, b=0", "db, a, b, new=0", "db, a, b, *, injected"):
         assert bind_call(create_task(signature, **options), "db, a, b", [1, 2], {}) == ([1, 2], {})

@@ -27,6 +27,8 @@ from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
 from queues.db import fetch_value
 from queues.models import OutboxMessage
+from tests.support import shell
+from tests.support.api import APIClient
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import get_text, select
@@ -140,14 +142,17 @@ def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lea):
     assert recover_by_policy(letter) == "sent"
 
 
-def test_build_retry_needs_a_policy_for_a_linked_task(worker):
-    worker.fail(**task(chain=[REFUND]))
+def test_build_retry_needs_a_policy_for_a_linked_task(worker, signed_in, lea):
+    worker.fail(**task(errbacks=[REFUND]))
     worker.beat(build="2")
     builds.check()
     FailureGroup.objects.update(state="fixed", fixed_in_generation="2")
     assert builds.check() == 0
+    client, url = signed_in(lea), FailureGroup.objects.get().get_absolute_url()
+    assert "billing.refund" in get_text(client.get(url), "#manual-links")
 
     allow("billing.refund")
+    assert not select(client.get(url), "#manual-links")
     assert builds.check() == 1
 
 
@@ -168,6 +173,23 @@ def test_preview_names_linked_tasks_and_counts_unchecked_letters(worker, lea):
     }
 
     assert (risks["linked"], risks["unchecked"]) == ((1, ["billing.refund (payments)"]), (1, []))
+
+
+def test_api_and_command_have_the_notices_of_the_pages(worker, signed_in, lea):
+    letter = worker.fail(**task(errbacks=[REFUND]), message_format="celery")
+    worker.beat(destinations=["other"], routes={"mail.send": "other"})
+    api, client = APIClient("Operators"), signed_in(lea)
+    run_id = api.post("runs/", {"filter": {"status": "open"}}).json()["run_id"]
+
+    risks = {risk["key"]: risk["names"] for risk in api.get(f"runs/{run_id}/preview/").json()["risks"]}
+    detail = api.get(f"letters/{letter.pk}/").json()
+
+    page = client.get(reverse("deadletters:run_detail", args=[run_id]))
+    assert list(risks) == [item.get("data-warning") for item in select(page, "[data-warning]")]
+    assert (risks["unclaimed"], risks["linked"]) == (["billing: default"], ["billing.refund (payments)"])
+    assert len(detail["notices"]) == len(select(client.get(letter.get_absolute_url()), "[data-destination-notice]")) > 0
+    assert (detail["new_route"], detail["linked_tasks"]) == ("other", [{"task": "billing.refund", "queue": "payments"}])
+    assert "billing.refund (payments)" in shell.run("recover", str(letter.pk), "--dry-run").err
 
 
 def test_pickle_is_marked_and_needs_a_policy_for_every_task(worker, signed_in, lea):

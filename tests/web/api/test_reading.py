@@ -111,6 +111,7 @@ def records(api) -> dict[str, str]:
         "runs/": "Run",
         f"runs/{run.pk}/": "RunStatus",
         f"runs/{run.pk}/items/": "RunItem",
+        f"runs/{run.pk}/preview/": "RunPreview",
     }
 
 

@@ -13,8 +13,8 @@ from deadletters.models import DeadLetter, OperatorAction, RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support import shell
-from tests.support.api import APIClient
-from tests.support.html import get_form_data, select
+from tests.support.api import APIClient, get_invalid_fields
+from tests.support.html import get_form_data, get_text, select
 from tests.support.protocol import RemoteWorker, acknowledgement, failure
 from tests.support.urls import get_url
 
@@ -30,6 +30,12 @@ def claim(worker, user):
     recover(dead_letter_id=DeadLetter.objects.get().pk, user=user)
     (recovery,) = worker.claim()
     return recovery
+
+
+def refuse(worker, user):
+    recovery = claim(worker, user)
+    refusal = {"kind": "refusal", "record_id": "1", "code": "signature_changed", "text": "It has changed."}
+    worker.send(acknowledgement(recovery), refusal | {"token": recovery["token"], "type": recovery["type"]})
 
 
 @pytest.mark.parametrize(
@@ -59,9 +65,7 @@ def test_recovery_by_position_is_audited_and_applies_once(client, worker, operat
     letter = DeadLetter.objects.get()
     client.force_login(operator)
     assert not select(client.get(letter.get_absolute_url()), "[name=by_position]")
-    recovery = claim(worker, operator)
-    refusal = {"kind": "refusal", "record_id": "1", "code": "signature_changed", "text": "It has changed."}
-    worker.send(acknowledgement(recovery), refusal | {"token": recovery["token"], "type": recovery["type"]})
+    refuse(worker, operator)
     run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[letter.pk])))
 
     if interface == "letter page":
@@ -84,3 +88,52 @@ def test_recovery_by_position_is_audited_and_applies_once(client, worker, operat
     assert after.get("plan", after)["by_position"]
     worker.send(acknowledgement(recovery), failure(id=recovery["id"], token=recovery["token"], parameters="new"))
     assert claim(worker, operator)["headers"][PARAMETERS_HEADER] == "user, news"
+
+
+def test_run_sends_by_position_only_the_letters_whose_refusal_it_shows(client, worker, operator):
+    refused = worker.fail(**TASK)
+    refuse(worker, operator)
+    other = worker.fail(**TASK, id="other", type="billing.refund")
+    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[refused.pk, other.pk])))
+    client.force_login(operator)
+    page = client.get(run.get_absolute_url())
+
+    client.post(get_url("run_start", run), get_form_data(page, "form:has([name=by_position])") | {"by_position": "on"})
+    dispatch_runs(5)
+
+    names = {recovery["id"]: recovery["headers"].get(PARAMETERS_HEADER) for recovery in worker.claim()}
+    assert names == {"task-1": None, "other": "user, news"}
+    assert "It has changed." in get_text(page, "[data-warning=refused]")
+
+
+def test_letter_that_was_not_refused_cannot_be_sent_by_position(worker):
+    letter = worker.fail(**TASK)
+
+    response = APIClient("Operators").post(f"letters/{letter.pk}/recover/", {"by_position": True})
+
+    assert not worker.claim()
+    assert get_invalid_fields(response) == ["by_position"]
+
+
+@pytest.mark.parametrize(
+    ("parameters", "body", "is_unnamed"),
+    [
+        ("*args", "[[7], {}, {}]", True),
+        ("*args", '{"args": [7]}', True),
+        ("*args", "unreadable", True),
+        ("*args", '[[], {"user": 7}, {}]', False),
+        ("user, *args", "[[7, true], {}, {}]", True),
+        ("user, *args", "[[7], {}, {}]", False),
+        ("", "[[7], {}, {}]", True),
+        ("", "[[], {}, {}]", False),
+        ("user", "[[7], {}, {}]", False),
+    ],
+)
+def test_letter_and_preview_point_out_arguments_without_names(client, worker, operator, parameters, body, is_unnamed):
+    letter = worker.fail(message_format="celery", parameters=parameters, body=body)
+    worker.beat(destinations=[letter.destination], checks=["signature"])
+    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[letter.pk])))
+    client.force_login(operator)
+
+    assert bool(select(client.get(letter.get_absolute_url()), "[data-destination-notice]")) is is_unnamed
+    assert bool(select(client.get(run.get_absolute_url()), "[data-warning=unnamed]")) is is_unnamed
