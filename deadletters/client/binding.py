@@ -2,7 +2,6 @@
 
 import ast
 import re
-import weakref
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from inspect import Parameter, Signature, getargs, getsource
@@ -11,12 +10,12 @@ from textwrap import dedent
 from types import CodeType
 from typing import Any
 
-from celery import Celery, Task, signals
+from celery import Celery, Task
 
 from deadletters.common.calls import describe_parameters, get_linked_parameters, name_positions, read_signature
 
-_TRANSPARENT_PACKAGES = ("celery", "contextlib", "deadletters", "sentry_sdk")
-"""Their wrappers and signal handlers pass on exactly the arguments that they get."""
+_TRANSPARENT_PACKAGES = ("celery", "contextlib", "sentry_sdk")
+"""Their wrappers pass on exactly the arguments that they get."""
 _NEXT_CALL = r"self\.run\(|super\([\w, ]*\)\.__call__\(|[\w.]+\.__call__\(self, "
 _PLAIN_TYPES = (type(None), bool, int, float, str)
 """A default of these types can fill a gap between positional arguments, because every serializer keeps it."""
@@ -169,10 +168,8 @@ def _check_fit(signature: Signature, count: int, keywords: Collection[str], supp
         if parameter.default is Parameter.empty and not (is_variable or is_given or name in (supplied or ())):
             raise SignatureChanged(f'The call has no value for "{name}".')
     if supplied is None:
-        # Libraries carry context in private keywords, and applications in any. Their signal handlers remove them.
+        # Libraries carry context in private keywords, which their signal handlers remove.
         names = [name for name in keywords if not str(name).startswith("_")]
-        if _has_prerun_handler():
-            names = [name for name in names if name in signature.parameters]
         try:
             signature.bind_partial(*range(count), **dict.fromkeys(names))
         except TypeError as error:
@@ -207,10 +204,3 @@ def _only_delegates(code: CodeType) -> bool:
     calls = sum(isinstance(node, ast.Call) and bool(re.fullmatch(pattern, ast.unparse(node))) for node in nodes)
     uses = sum(isinstance(node, ast.Name) and node.id in (args, kwargs) for node in nodes)
     return own == ["self"] and uses == 2 * calls > 0
-
-
-def _has_prerun_handler() -> bool:
-    """Return True if a handler of `task_prerun` may change the keyword arguments."""
-    handlers = (each() if isinstance(each, weakref.ref) else each for _key, each in signals.task_prerun.receivers)
-    modules = (str(getattr(handler, "__module__", "")) for handler in handlers if handler)
-    return any(module.partition(".")[0] not in _TRANSPARENT_PACKAGES for module in modules)

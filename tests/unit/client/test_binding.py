@@ -4,7 +4,7 @@ from contextlib import nullcontext
 from functools import wraps
 
 import pytest
-from celery import Celery, Task, signals
+from celery import Celery, Task
 
 from deadletters.client.binding import SignatureChanged, bind_call, bind_workflow
 
@@ -132,20 +132,6 @@ def test_base_class_that_only_passes_arguments_on_leaves_no_doubt(base):
     args, kwargs = bind_call(task, "a, b, c", [1, 2], {})
 
     assert task(*args, **kwargs) == {"a": 1, "new": 0, "b": 2, "c": 0}
-
-
-def test_unknown_keyword_is_left_to_the_applications_signal_handler():
-    def remove_tenant(kwargs, **_):
-        del kwargs["tenant"]
-
-    task = create_task("a, new=0, b=0")
-    signals.task_prerun.connect(remove_tenant)
-    try:
-        assert task.apply(*bind_call(task, "a, b", [1, 2], {"tenant": 3})).get() == {"a": 1, "new": 0, "b": 2}
-        with pytest.raises(SignatureChanged):
-            bind_call(task, "a, removed", [1], {"removed": 2})
-    finally:
-        signals.task_prerun.disconnect(remove_tenant)
 
 
 @pytest.mark.parametrize("options", [{"wrap": inject}, {"base": Injecting}, {"base": Rebinding}, {"base": Indirect}])
