@@ -305,7 +305,7 @@ def test_sending_only_the_newest_is_refused_for_calls_without_receipts(page, set
     response = page.post(get_url("run_start", run), {"row_version": run.row_version, "duplicates": "newest"})
 
     assert get_run(run.pk).awaits_start is is_call
-    assert ("id_duplicates_error" in response.text) is is_call
+    assert bool(select(response.text, "#start_duplicates_error")) is is_call
 
 
 def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_probe(worker, operator):
