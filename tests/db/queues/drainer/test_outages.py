@@ -106,8 +106,8 @@ def test_suspect_that_cannot_start_uses_no_attempt(monkeypatch):
     calls, starts, record_start = [], [], Lease.record_start
     handles("test.N", max_attempts=1)(calls.append)
 
-    def lose_connection(lease, message_id):
-        record_start(lease, message_id)
+    def lose_connection(lease, message_id, **options):
+        record_start(lease, message_id, **options)
         starts.append(message_id)
         if len(starts) <= MAX_REFUNDS + 1:
             execute("SELECT pg_terminate_backend(pg_backend_pid())")
