@@ -294,16 +294,16 @@ $$;
 
 -- Returns whether a Celery task has positional arguments whose names are unknown, or may have if its body is not JSON.
 -- See common/calls.py for the stored names. The first two conditions save reading the body of most letters.
+-- It has no subquery, so that PostgreSQL inlines it.
 CREATE FUNCTION deadletters_has_unnamed_arguments(p_metadata jsonb, p_origin jsonb, p_envelope jsonb) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_origin ->> 'message_format' IS DISTINCT FROM 'celery' THEN false
                 WHEN p_metadata ->> 'parameters' ~ '^[^;*]+(;|$)' THEN false
-                ELSE (SELECT CASE WHEN jsonb_typeof(args) = 'array'
-                                  THEN jsonb_array_length(args) > cardinality(
-                                       string_to_array(rtrim(split_part(names, '*', 1), ', '), ','))
-                                  ELSE strpos(names, '*') > 0 END
-                        FROM split_part(coalesce(p_metadata ->> 'parameters', ''), ';', 1) AS names,
-                             coalesce(p_envelope #> '{event_data, 0}', p_envelope #> '{event_data, args}') AS args) END
+                WHEN jsonb_typeof(coalesce(p_envelope #> '{event_data, 0}', p_envelope #> '{event_data, args}')) = 'array'
+                THEN jsonb_array_length(coalesce(p_envelope #> '{event_data, 0}', p_envelope #> '{event_data, args}'))
+                     > cardinality(string_to_array(
+                           rtrim(substring(coalesce(p_metadata ->> 'parameters', '') FROM '^[^;*]*'), ', '), ','))
+                ELSE coalesce(p_metadata ->> 'parameters' ~ '^[^;]*[*]', false) END
 $$;
 
 -- Gives letters the destination that an operator has chosen for their run. See Route in connectors/base.py.

@@ -124,7 +124,6 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
                deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope),
                CASE WHEN l.origin #>> '{refusal, code}' = %(code)s THEN l.origin #>> '{refusal, text}' END, count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         WHERE l.origin ?| '{linked_tasks, is_unchecked, refusal}' OR l.origin ->> 'message_format' = 'celery'
          GROUP BY 1, 2, 3, 4 ORDER BY 5, 1, 4
     """
     names: dict[str, None] = {}  # The rarest come first, because they are the surprising ones.
