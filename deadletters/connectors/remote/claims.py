@@ -183,10 +183,9 @@ def end_abandoned(limit: int) -> int:
 
 
 @transaction.atomic
-def withdraw_unclaimed(source: str) -> None:
-    """Take back the recoveries that no worker of a source has claimed, and reopen their letters."""
-    unclaimed = _get_rows(source).filter(lease_token=None)
-    _end_rows(unclaimed, reason="The recovery was withdrawn when a token of the source was revoked.")
+def withdraw_unclaimed(source: str | None = None, *, reason: str) -> None:
+    """Take back the recoveries that no worker has claimed, of one source or of all, and reopen their letters."""
+    _end_rows(_get_rows(source).filter(lease_token=None), reason=reason)
 
 
 def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str, Any]]:

@@ -132,16 +132,26 @@ def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason
     Returns:
         The numbers of revoked tokens and of newly held letters.
     """
-    hold = get_action("hold", BULK_ACTIONS)
-    log.authorize(user, hold.permission, sources=[name])
+    log.authorize(user, get_action("hold", BULK_ACTIONS).permission, sources=[name])
     revoked = revoke_tokens(user=user, name=name, token_id=token_id, reason=reason)
-    letters = DeadLetter.objects.filter(source_table=name, recovery_status__in=hold.statuses)
-    ids, held = list(letters.newest_first().values_list("pk", flat=True)), 0
-    for start in range(0, len(ids), MAX_LETTERS):
-        batch, comment = ids[start : start + MAX_LETTERS], reason or "A token of the source was revoked."
-        held += bulk_triage(user=user, ids=batch, action="hold", reason=comment, description=f"source={name}").count
-    withdraw_unclaimed(name)  # Last, because a policy can send a letter until it is held.
+    held = triage_unresolved(
+        user=user, action="hold", source=name, reason=reason or "A token of the source was revoked."
+    )
+    # Last, because a policy can send a letter until it is held.
+    withdraw_unclaimed(name, reason="The recovery was withdrawn when a token of the source was revoked.")
     return revoked, held
+
+
+def triage_unresolved(*, source: str | None = None, **options: Any) -> int:
+    """Call `bulk_triage` for every unresolved letter, or for those of one source. Return the number changed."""
+    letters = DeadLetter.objects.filter(recovery_status__in=get_action("hold", BULK_ACTIONS).statuses)
+    if source:
+        letters = letters.filter(source_table=source)
+    ids, description = list(letters.newest_first().values_list("pk", flat=True)), f"source={source or '*'}"
+    return sum(
+        bulk_triage(ids=ids[start : start + MAX_LETTERS], description=description, **options).count
+        for start in range(0, len(ids), MAX_LETTERS)
+    )
 
 
 def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: str) -> dict[UUID, ChangeSet]:

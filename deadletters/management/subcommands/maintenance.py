@@ -1,15 +1,24 @@
-"""The `check-alerts`, `reindex`, `recount` and `run-scheduled` subcommands, which need no worker."""
+"""The `check-alerts`, `reindex`, `recount`, `after-restore` and `run-scheduled` subcommands, which need no worker."""
 
 from concurrent.futures import wait
 from typing import Any
 
+from django.db.models import Q
+
 from deadletters.alerts import channels, services
 from deadletters.audit import log
+from deadletters.connectors.remote.claims import withdraw_unclaimed
 from deadletters.core import permissions
 from deadletters.groups.recount import recount
 from deadletters.letters import search
+from deadletters.letters.services.bulk import triage_unresolved
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
+from deadletters.models import RecoveryRun, RunState
+from deadletters.recovery import services as recovery
 from queues import periodic
+
+RESTORED = "The database was restored from a backup."
+MAY_HAVE_RUN = "This letter may have been recovered after that backup was taken. Check before you recover it."
 
 
 def register(subparsers: Any) -> None:
@@ -23,6 +32,9 @@ def register(subparsers: Any) -> None:
 
     description = "repair the counts of groups, subjects and queues, such as after loading a partial fixture"
     add_subcommand(subparsers, "recount", handle_recount, description)
+
+    description = "hold the unresolved letters and pause the runs of a restored backup, so that no work is repeated"
+    add_subcommand(subparsers, "after-restore", handle_after_restore, description)
 
     description = "run the periodic work once, without Celery; `queues drain` delivers the messages"
     add_subcommand(subparsers, "run-scheduled", handle_run_scheduled, description)
@@ -52,6 +64,20 @@ def handle_recount(context: Context) -> int:
     log.authorize(context.user, permissions.TRIAGE)
     corrected = recount()
     context.write_result({"corrected": corrected}, f"Corrected {corrected:,} counts.")
+    return SUCCESS
+
+
+def handle_after_restore(context: Context) -> int:
+    log.authorize(context.user, permissions.TRIAGE)
+    is_started = Q(state=RunState.RUNNING) | Q(state=RunState.READY, starts_at__isnull=False)
+    run_ids = list(RecoveryRun.objects.filter(is_started, stop_reason="").values_list("pk", flat=True))
+    for run_id in run_ids:
+        recovery.pause(user=context.user, run_id=run_id, reason=RESTORED)
+    held = triage_unresolved(user=context.user, action="hold", reason=RESTORED)
+    triage_unresolved(user=context.user, action="note", changes={"text": f"{RESTORED} {MAY_HAVE_RUN}"})
+    withdraw_unclaimed(reason=RESTORED)
+    paused = len(run_ids)
+    context.write_result({"held": held, "paused": paused}, f"Held {held:,} letter(s) and paused {paused:,} run(s).")
     return SUCCESS
 
 
