@@ -81,7 +81,12 @@ class Conf:
     proxy_count: int = 0
     """The number of trusted proxies that append to X-Forwarded-For. With 0, that header is ignored."""
 
+    send_content_security_policy: bool = True
+    """False leaves the Content-Security-Policy header of the dashboard's pages to the host project."""
+
     def __post_init__(self) -> None:
+        if not isinstance(self.send_content_security_policy, bool):
+            raise InvalidSetting("SEND_CONTENT_SECURITY_POLICY", self.send_content_security_policy, "True or False")
         if type(self.proxy_count) is not int or not 0 <= self.proxy_count <= MAX_PROXIES:
             raise InvalidSetting("PROXY_COUNT", self.proxy_count, f"an integer from 0 to {MAX_PROXIES}")
         _check_alert_channels(self.alert_channels, self.base_url)

@@ -54,9 +54,10 @@ def dashboard_page(view: View[P]) -> View[P]:
     def wrapper(request: HttpRequest, /, *args: P.args, **kwargs: P.kwargs) -> HttpResponseBase:
         request.htmx = HtmxDetails(request)  # type: ignore[attr-defined]
         response = view(request, *args, **kwargs)
-        static_host = urlsplit(static("deadletters/img/favicon.svg")).netloc  # Empty unless a CDN serves the files.
-        assets = f"'self' {static_host}".strip()
-        response.setdefault("Content-Security-Policy", CONTENT_SECURITY_POLICY.format(assets=assets))
+        if conf().send_content_security_policy:
+            static_host = urlsplit(static("deadletters/img/favicon.svg")).netloc  # Empty unless a CDN serves the files.
+            assets = f"'self' {static_host}".strip()
+            response.setdefault("Content-Security-Policy", CONTENT_SECURITY_POLICY.format(assets=assets))
         return response
 
     return wrapper

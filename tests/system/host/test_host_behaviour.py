@@ -287,6 +287,34 @@ def test_documented_backup_can_be_restored(host):
         assert replace(host, database=restored).query("SELECT n FROM deadletters_group_totals") == [(1,)]
         host.append("mysite/settings.py", f"DATABASES['default']['NAME'] = {restored!r}")
         assert "queues.W010" not in host.manage("check", "--database", "default").stderr
+        for command in read_guide_block("After a restore", "backup.md").splitlines():
+            host.manage(*command.removeprefix("python manage.py ").split())
+        statuses = replace(host, database=restored).query("SELECT recovery_status FROM wh_dead_letters")
+        assert statuses == [(RecoveryStatus.HELD,)]
+
+
+@pytest.mark.slow
+def test_host_middleware_can_own_the_content_security_policy(new_host):
+    new_host.append(
+        "mysite/settings.py",
+        """
+        def own_policy(get_response):
+            def middleware(request):
+                response = get_response(request)
+                assert "Content-Security-Policy" not in response, "This middleware cannot parse other policies."
+                response["Content-Security-Policy"] = "default-src 'self'"
+                return response
+            return middleware
+
+        MIDDLEWARE += ["mysite.settings.own_policy"]
+        DEADLETTERS["SEND_CONTENT_SECURITY_POLICY"] = False
+        """,
+    )
+    new_host.manage("migrate")
+
+    assert (
+        new_host.evaluate('result = sign_in().get("/dead-letters/")["Content-Security-Policy"]') == "default-src 'self'"
+    )
 
 
 @pytest.mark.slow
