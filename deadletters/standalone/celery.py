@@ -1,11 +1,12 @@
 """The Celery app of the stand-alone product."""
 
+import gc
 import os
 from pathlib import Path
 from typing import Any
 
 from celery import Celery
-from celery.signals import setup_logging, worker_ready
+from celery.signals import import_modules, setup_logging, worker_init, worker_ready
 
 from queues.conf import conf
 
@@ -13,6 +14,8 @@ READY_FILE_ENV = "_DEADLETTERS_READY_FILE"
 """Names a file that the worker creates once it accepts tasks. The launcher waits for that file."""
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "deadletters.standalone.settings")
+# Django's checks load every URL and view, and Celery discards their messages. `migrate` and `check` report them.
+os.environ.setdefault("CELERY_SKIP_CHECKS", "1")
 app = Celery("deadletters")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.add_defaults(lambda: {"task_default_queue": conf().get_celery_queue("inbox")})
@@ -23,6 +26,20 @@ app.autodiscover_tasks()
 def use_django_logging(**_: Any) -> None:
     """Keep Django's LOGGING instead of Celery's own formats, and log the output of `print()` too."""
     app.log.redirect_stdouts("INFO")
+
+
+@import_modules.connect(sender=app)  # type: ignore[untyped-decorator]
+def validate_settings(**_: Any) -> None:
+    """Stop the worker or beat if a setting is invalid. Raises InvalidSetting."""
+    from deadletters.checks import check_settings  # It imports models.
+
+    check_settings()
+
+
+@worker_init.connect  # type: ignore[untyped-decorator]
+def share_memory_with_pool(**_: Any) -> None:
+    """Keep the garbage collector off the imported modules, or each pool process would copy their pages."""
+    gc.freeze()
 
 
 @worker_ready.connect  # type: ignore[untyped-decorator]

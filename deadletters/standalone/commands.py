@@ -5,6 +5,7 @@ import os
 import socket
 import sys
 from collections.abc import Sequence
+from importlib import import_module
 from pathlib import Path
 
 import django
@@ -20,6 +21,7 @@ from queues.conf import conf
 
 DEFAULT_PORT = 8300
 WEB_THREADS = 8
+WSGI_MODULE = "deadletters.standalone.wsgi"
 
 
 def web(*, bind: str | None, port: int | None, workers: int) -> None:
@@ -31,8 +33,9 @@ def web(*, bind: str | None, port: int | None, workers: int) -> None:
     prepare.load_settings()
     django.setup()
     prepare.collect_static(Path(settings.STATIC_ROOT))
+    import_module(WSGI_MODULE)  # Forked workers then share its memory.
     Granian(
-        "deadletters.standalone.wsgi:application",
+        f"{WSGI_MODULE}:application",
         address=address,
         port=port,
         interface=Interfaces.WSGI,
