@@ -18,6 +18,10 @@
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
+# The demo stays out of your own servers. Third-party builds are the last resort on a machine without any.
+export DEADLETTERS_DEMO ?= $(if $(DATABASE_URL)$(DATABASE_URL_FILE)$(CELERY_BROKER_URL)$(CELERY_BROKER_URL_FILE),off,on)
+export DEADLETTERS_THIRD_PARTY_SERVERS ?= on
+
 PYTHONS = python3 python3.14 python3.13 python3.12 python3.11
 PY = .venv/bin/python
 SERVICES = $(PY) -m deadletters.standalone services --

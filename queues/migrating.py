@@ -75,6 +75,18 @@ def reject_old_database(using: str = DEFAULT_DB_ALIAS) -> None:
         )
 
 
+def reject_newer_database() -> None:
+    """Raise `CommandError` if the default database has migrations of our apps that this version lacks."""
+    labels = definitions.get_app_labels()
+    if unknown := {
+        key for key in _list_applied(DEFAULT_DB_ALIAS) if key[0] in labels and key not in _list_migrations(key[0])
+    }:
+        raise CommandError(
+            f"The database was migrated by a newer version of Deadletters ({_join(map('.'.join, unknown))}). "
+            "Nothing was changed. Install that version, or restore a backup from before the upgrade."
+        )
+
+
 def _reject_conflicting_tables(connection: BaseDatabaseWrapper, app_label: str) -> None:
     tables = {model._meta.db_table for model in apps.get_app_config(app_label).get_models()}
     if conflicts := tables.intersection(connection.introspection.table_names(include_views=True)):

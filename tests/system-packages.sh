@@ -8,6 +8,8 @@ need() { command -v "$1" >/dev/null || missing="$missing $2"; }
 command -v chromium-headless-shell >/dev/null || need chromium chromium
 need rabbitmq-server rabbitmq-server
 need pgbouncer pgbouncer
+need nginx nginx
+need systemd-analyze systemd
 need promtool prometheus
 need curl curl
 need jq jq

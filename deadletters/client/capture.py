@@ -41,6 +41,7 @@ from deadletters.client.routes import list_routes
 from deadletters.client.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
 from deadletters.common.calls import describe_parameters
+from deadletters.common.disks import is_temporary
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING
@@ -84,6 +85,7 @@ class Options:
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
         max_spool_bytes: The size of the spool above which new failures are lost.
+        warn_if_temporary: Whether to warn about a spool that a restart or a new container would delete.
         report_arguments: Whether to report the decoded arguments of a task that the dashboard cannot decode.
         report_running: Whether the dashboard gets a copy of long-running tasks, in case the journal is lost.
         max_worker_deaths: After this many deaths, a task is removed from the broker instead of being run again.
@@ -95,6 +97,7 @@ class Options:
     shutdown_seconds: float = 25
     broker_aliases: Sequence[str] = ()
     max_spool_bytes: int = 2**30
+    warn_if_temporary: bool = True
     report_arguments: bool = True
     report_running: bool = True
     max_worker_deaths: int | None = None
@@ -114,7 +117,7 @@ class Options:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
             raise ValueError("max_spool_bytes must be a positive whole number.")
-        for name in ("report_arguments", "report_running", "allow_pickle"):
+        for name in ("warn_if_temporary", "report_arguments", "report_running", "allow_pickle"):
             if type(getattr(self, name)) is not bool:
                 raise ValueError(f"{name} must be true or false.")
         if (cap := self.max_worker_deaths) is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
@@ -298,7 +301,7 @@ class Capture:
 
     def find_warnings(self) -> Iterator[str]:
         """Describe the ways in which this process can miss failures."""
-        if self.spool.is_temporary():
+        if self.options.warn_if_temporary and is_temporary(self.spool.directory):
             yield (
                 f"The spool {self.spool.directory} is temporary. Failures that wait there during an outage are lost "
                 "if the host restarts or its container is replaced. Set DEADLETTERS_SPOOL_DIR (for a connector, the "

@@ -45,8 +45,6 @@ _ID = "spool-id"
 _DROPPED = "dropped-records"
 """A file with one byte for each lost record that has not been reported yet."""
 _SHARED_WRITE = stat.S_IWGRP | stat.S_IWOTH
-_TEMPORARY_DIRECTORIES = ("/tmp", "/dev/shm", "/run")  # noqa: S108 - only compared
-_CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
 
 
 class Spool:
@@ -208,16 +206,6 @@ class Spool:
     def count_unwritten(self) -> int:
         """Return the number of records that only this process has, in its memory."""
         return len(self._unwritten)
-
-    def is_temporary(self) -> bool:
-        """Return True if a restart of the host, or the replacement of its container, would delete the directory."""
-        directory = self.directory.resolve()
-        mount = next(path for path in (directory, *directory.parents) if os.path.ismount(path))
-        for temporary in {Path(path).resolve() for path in (tempfile.gettempdir(), *_TEMPORARY_DIRECTORIES)}:
-            if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):  # Not a volume inside it.
-                return True
-        is_container = "KUBERNETES_SERVICE_HOST" in os.environ or any(map(os.path.exists, _CONTAINER_MARKERS))
-        return is_container and mount == Path(mount.root)
 
     def read_batches(self) -> Iterator[list[Record]]:
         """Yield the waiting records, oldest first. Raises OSError if the directory is unusable."""

@@ -36,13 +36,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run_subcommand(options: argparse.Namespace) -> int:
     if not all(map(find_spec, EXTRA_MODULES)):
         raise StartupError("This command needs the `standalone` extra. In the repository: pip install '.[standalone]'")
-    from deadletters.standalone import commands, run, with_services
+    from deadletters.standalone import backups, commands, run, with_services
 
     match options.command:
         case "run":
             return run.run()
         case "services":
             return with_services.run_with_services(options.argv, is_durable=options.durable)
+        case "backup":
+            backups.backup(options.file)
+        case "restore":
+            backups.restore(options.file)
         case "web":
             commands.web(bind=options.bind, port=options.port, workers=options.workers)
         case "worker":
@@ -64,8 +68,10 @@ def _exit_on_signal(signum: int, _frame: FrameType | None) -> NoReturn:
 def _parse_arguments(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="deadletters", description="A dashboard for dead letters.")
     commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("run", help="start the database, broker, web server, worker, beat and demo on this machine")
+    commands.add_parser("run", help="start the database, broker, web server, worker and beat on this machine")
     commands.add_parser("migrate", help="create or upgrade the database schema")
+    commands.add_parser("backup", help="dump the database to a file").add_argument("file", type=Path)
+    commands.add_parser("restore", help="restore a dump into an empty database").add_argument("file", type=Path)
 
     web = commands.add_parser("web", help="serve the dashboard")
     web.add_argument("--bind", metavar="ADDRESS", help="IP address (default: DEADLETTERS_BIND or 127.0.0.1)")

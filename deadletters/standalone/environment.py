@@ -115,8 +115,8 @@ def get_apps() -> list[str]:
 
 
 def is_demo_enabled() -> bool:
-    """Return DEADLETTERS_DEMO, which is on by default only if both servers are embedded."""
-    return env.flag("DEADLETTERS_DEMO", default=not (get_external_database_url() or get_external_broker_url()))
+    """Return DEADLETTERS_DEMO, which `make run` turns on."""
+    return env.flag("DEADLETTERS_DEMO", default=False)
 
 
 def get_oidc_apps() -> list[dict[str, Any]]:

@@ -1,7 +1,7 @@
 """Migrate the database, create the admin user, collect static files and add the demo's history.
 
 `deadletters run` runs this module as a subprocess. Its last line of output is JSON with the admin's password and
-the warnings to display.
+the time that the worker needs to stop.
 """
 
 import fcntl
@@ -20,6 +20,7 @@ from django.apps import apps
 from django.conf import settings
 from django.contrib.auth.hashers import check_password
 from django.contrib.staticfiles.finders import get_finders
+from django.core import checks
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection
 from django.db.models.signals import pre_migrate
@@ -27,12 +28,12 @@ from kombu.exceptions import OperationalError as BrokerError
 
 from deadletters.conf import conf
 from deadletters.standalone.celery import app
-from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.embedded.exceptions import PATH_ERRNOS, StartupError, path_error
 from deadletters.standalone.embedded.paths import write_private
 from deadletters.standalone.environment import use_settings
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
-from queues.migrating import guard, reject_old_database
+from queues.migrating import guard, reject_newer_database, reject_old_database
 
 ADMIN_USERNAME = "admin"
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
@@ -53,12 +54,15 @@ def main() -> int:
         if apps.is_installed("deadletters.standalone.demo"):
             call_command("demo_history")
     except StartupError as exc:
-        sys.stderr.write(f"{exc}\n")
+        sys.stderr.write(" ".join(str(exc).splitlines()) + "\n")
         return 1
-    from queues.checks import check_removed_settings
-
-    warnings = [f"{warning.msg} {warning.hint}" for warning in check_removed_settings()]
-    sys.stdout.write(json.dumps({"password": password, "warnings": warnings}) + "\n")
+    except OSError as exc:
+        if exc.errno not in PATH_ERRNOS:
+            raise
+        sys.stderr.write(f"{path_error(Path(exc.filename or settings.DATA_DIR), exc)}\n")
+        return 1
+    time_limit = app.conf.task_time_limit or queues_conf().time_limit_seconds
+    sys.stdout.write(json.dumps({"password": password, "time_limit": time_limit}) + "\n")
     return 0
 
 
@@ -80,9 +84,15 @@ def migrate() -> None:
     """
     pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
     try:
+        # `migrate` would bury these errors among its warnings.
+        if errors := [message for message in checks.run_checks() if message.is_serious() and not message.is_silenced()]:
+            raise StartupError(f"{errors[0].msg} {errors[0].hint or ''} ({errors[0].id})")
         with _migration_lock():
-            reject_old_database()  # The checks would bury this error among their warnings.
+            reject_old_database()
+            reject_newer_database()
             call_command("migrate", interactive=False, skip_checks=False)
+    except InvalidSetting as exc:
+        raise StartupError(f"Invalid setting: {exc}.") from exc
     except CommandError as exc:
         raise StartupError(str(exc)) from exc
     except OperationalError as exc:
@@ -95,13 +105,15 @@ def _limit_all_lock_waits(plan: Any, **_: Any) -> None:
 
 
 def ensure_admin_user(login_file: Path) -> str | None:
-    """Create the admin user if missing. Return its password, or None if it no longer matches the login file."""
+    """Create the admin user if there is no superuser. Return its password, or None if the login file lacks it."""
     from django.contrib.auth.models import User
 
     saved_password = _read_password(login_file)
     user = User.objects.filter(username=ADMIN_USERNAME).first()
     if user is not None:
         return saved_password if saved_password and check_password(saved_password, user.password) else None
+    if User.objects.filter(is_superuser=True).exists():
+        return None
     password = saved_password or secrets.token_urlsafe(12)
     # Save the password first, so that a crash cannot leave an account with an unknown password.
     write_private(login_file, f"username: {ADMIN_USERNAME}\npassword: {password}")

@@ -3,18 +3,18 @@
 import http.client
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 
+from deadletters.common.disks import is_temporary
 from deadletters.standalone.celery import READY_FILE_ENV
 from deadletters.standalone.commands import DEFAULT_PORT, check_port, get_bind_address
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.embedded.logs import rotate, tail
 from deadletters.standalone.embedded.paths import DataPaths, data_dir, ensure_private_dir, make_data_dir
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.supervisor import CHECK_INTERVAL_SECONDS, Child, Supervisor
@@ -22,10 +22,12 @@ from deadletters.standalone.embedded.urls import secret_key
 from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url, is_demo_enabled
 from deadletters.standalone.prepare import ADMIN_USERNAME
 
-PORTS_TRIED = 100
+MIN_FREE_MEGABYTES = 100
+"""Enough to create a database, and for the write-ahead log of a start after a crash."""
 READY_TIMEOUT_SECONDS = 60.0
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
-WORKER_STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 15), (signal.SIGQUIT, 3), (signal.SIGKILL, 5))
+DEFAULT_VARIABLES = {"CELERY_WORKER_CONCURRENCY": "2"}
+"""A process for each CPU could use up the connections of the embedded PostgreSQL."""
 
 
 def run() -> int:
@@ -33,48 +35,49 @@ def run() -> int:
     paths = DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))
     database, broker = get_external_database_url(), get_external_broker_url()
     demo, address = is_demo_enabled(), get_bind_address()
+    port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     local_address = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)  # noqa: S104
-    make_data_dir(paths.data)
+    url = f"http://[{local_address}]:{port}/" if ":" in address else f"http://{local_address}:{port}/"
+    if (free := shutil.disk_usage(make_data_dir(paths.data)).free // 10**6) < MIN_FREE_MEGABYTES:
+        raise StartupError(
+            f"The disk containing {paths.data} is full: {free} MB are free, and {MIN_FREE_MEGABYTES} MB are needed."
+        )
     with lock_data_dir(paths) as lock:
-        port = _choose_port(address)
-        url = f"http://[{local_address}]:{port}/" if ":" in address else f"http://{local_address}:{port}/"
+        check_port(address, port)
         lock.record_owner(url)
         services = create_services(paths, database=not database, broker=not broker)
-        environment = os.environ | services.environment | _children_environment(paths, port, demo=demo)
-        supervisor = Supervisor(services=services, children=[], report=_print)
+        environment = DEFAULT_VARIABLES | os.environ | services.environment | _children_environment(paths)
+        supervisor = Supervisor(services=services, children=[], report=_log)
         try:
             services.start()
+            password, time_limit = _prepare(environment)
             for server in services.servers():
-                _print(f"Using {server.program}.")
-            password = _prepare(paths, environment) or "changed by you"
-            supervisor.children = _build_children(paths, environment, demo=demo)
+                _log(f"Using {server.program}.")
+            if not database and is_temporary(paths.data):
+                _log(
+                    f"Warning: the database in {paths.data} is on a temporary disk, and is lost if the machine "
+                    "restarts or the container is replaced. To keep it, put DEADLETTERS_DATA_DIR on a volume."
+                )
+            supervisor.children = _build_children(paths, environment, time_limit, demo=demo)
             _start(supervisor, paths, local_address, port)
-            _print(f"{url}  user: {ADMIN_USERNAME}  password: {password}  (logs: {paths.logs}; stop: Ctrl-C)")
+            if demo:
+                login = f"user: {ADMIN_USERNAME}  password: {password or 'changed by you'}"
+                print(f"{url}  {login}  (logs: {paths.logs}; stop: Ctrl-C)", flush=True)  # noqa: T201
+            else:
+                _log(
+                    f"Serving {url}" + (f" (the password of {ADMIN_USERNAME} is in {paths.login})" if password else "")
+                )
             supervisor.run_forever()
         except (KeyboardInterrupt, SystemExit):
-            _print("Stopping.")
+            _log("Stopping once the running handlers have finished. A second signal interrupts them.")
         finally:
             supervisor.stop()
     return 0
 
 
-def _choose_port(address: str) -> int:
-    """Return DEADLETTERS_PORT, or the first free port starting at `DEFAULT_PORT`."""
-    port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
-    if not env.text("DEADLETTERS_PORT"):
-        for candidate in range(port, port + PORTS_TRIED):
-            with suppress(StartupError):
-                check_port(address, candidate)
-                return candidate
-    check_port(address, port)
-    return port
-
-
-def _children_environment(paths: DataPaths, port: int, *, demo: bool) -> dict[str, str]:
+def _children_environment(paths: DataPaths) -> dict[str, str]:
     return {
         "DEADLETTERS_DATA_DIR": str(paths.data),
-        "DEADLETTERS_DEMO": "on" if demo else "off",
-        "DEADLETTERS_PORT": str(port),
         "DEADLETTERS_SECRET_KEY": env.text("DEADLETTERS_SECRET_KEY") or secret_key(paths.data),
         "PYTHONUNBUFFERED": "1",
         READY_FILE_ENV: str(_ready_file(paths)),
@@ -86,34 +89,33 @@ def _ready_file(paths: DataPaths) -> Path:
     return paths.data / "run" / "worker-ready"
 
 
-def _prepare(paths: DataPaths, environment: dict[str, str]) -> str | None:
+def _prepare(environment: dict[str, str]) -> tuple[str | None, float]:
     """Run the set-up steps in a subprocess, so that the launcher never loads the Django apps.
 
-    Return the administrator's password, or None if it is no longer the one in the login file.
+    Return the administrator's password, or None if the login file lacks it, and the time limit of a task in seconds.
     """
-    log = paths.logs / "prepare.log"
-    rotate(log)
-    with log.open("ab") as file:
-        command = [sys.executable, "-m", "deadletters.standalone.prepare"]
-        result = subprocess.run(command, env=environment, stdout=subprocess.PIPE, stderr=file, check=False)
+    command = [sys.executable, "-m", "deadletters.standalone.prepare"]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
+    lines = [line for line in result.stderr.splitlines() if line.strip()]
+    if result.returncode and "Traceback" in result.stderr:
+        raise StartupError("\n".join(lines))
     if result.returncode:
-        last_line = (tail(log).strip().splitlines() or ["No output."])[-1]
-        raise StartupError(f"{last_line}\nSet-up failed: see {log}.")
+        raise StartupError(lines[-1] if lines else f"The set-up exited with code {result.returncode}.")
+    for line in lines:
+        _log(line)
     output = json.loads(result.stdout.splitlines()[-1])
-    for warning in output["warnings"]:
-        _print(warning)
-    password: str | None = output["password"]
-    return password
+    return output["password"], output["time_limit"]
 
 
-def _build_children(paths: DataPaths, environment: dict[str, str], *, demo: bool) -> list[Child]:
+def _build_children(paths: DataPaths, environment: dict[str, str], time_limit: float, *, demo: bool) -> list[Child]:
     def child(name: str, *arguments: str, stop: processes.StopSignals = STOP_SIGNALS) -> Child:
         argv = [sys.executable, "-m", "deadletters.standalone", *(arguments or [name])]
-        log = paths.logs / f"{name}.log"
+        log = paths.logs / f"{name}.log" if demo else None  # The demo's failures would bury its password.
         command = processes.Command(argv=argv, directory=Path.cwd(), log=log, environment=environment, stop=stop)
         return Child(name=name, command=command)
 
-    children = [child("web"), child("worker", stop=WORKER_STOP_SIGNALS), child("beat")]
+    worker_signals = ((signal.SIGTERM, time_limit + 10), (signal.SIGQUIT, 3), (signal.SIGKILL, 5))
+    children = [child("web"), child("worker", stop=worker_signals), child("beat")]
     return [*children, child("demo", "manage", "demo_shop")] if demo else children
 
 
@@ -128,7 +130,7 @@ def _start(supervisor: Supervisor, paths: DataPaths, address: str, port: int) ->
         supervisor.check_started()
         if time.monotonic() > deadline:
             name = "worker" if _is_web_ready(address, port) else "web server"
-            raise StartupError(f"The {name} is not ready after {READY_TIMEOUT_SECONDS:.0f} seconds: see {paths.logs}.")
+            raise StartupError(f"The {name} is not ready after {READY_TIMEOUT_SECONDS:.0f} seconds.")
         time.sleep(CHECK_INTERVAL_SECONDS / 4)
 
 
@@ -144,6 +146,6 @@ def _is_web_ready(address: str, port: int) -> bool:
     return True
 
 
-def _print(text: str) -> None:
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()
+def _log(text: str) -> None:
+    is_json = env.flag("DEADLETTERS_JSON_LOGS", default=False)
+    sys.stderr.write((json.dumps({"event": text, "logger": __name__}) if is_json else text) + "\n")

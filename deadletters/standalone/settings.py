@@ -14,7 +14,7 @@ from csp.constants import NONE, SELF
 from deadletters.standalone.config_file import get_sign_in_rules, read_config_file
 from deadletters.standalone.embedded import urls as embedded
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.embedded.paths import data_dir
+from deadletters.standalone.embedded.paths import DataPaths, data_dir
 from deadletters.standalone.environment import (
     database_settings,
     env,
@@ -245,8 +245,10 @@ if DEMO:
     DEADLETTERS.setdefault("LINKS", [_links])
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
+    # The spool lasts as long as an embedded database, about which the launcher warns.
+    _options = {"warn_if_temporary": DATABASES["default"]["HOST"] != str(DataPaths(data=DATA_DIR).sockets)}
     DEADLETTERS["CONNECTORS"] = {
-        "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector"},
+        "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
         **DEADLETTERS.get("CONNECTORS", {}),
     }
 

@@ -12,7 +12,7 @@ from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, data_dir
 from deadletters.standalone.embedded.services import create_services, lock_data_dir, temporary_data_dir
-from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url, is_demo_enabled
+from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url
 
 SETTINGS = "deadletters.standalone.settings"
 
@@ -39,8 +39,7 @@ def run_with_services(argv: Sequence[str], *, is_durable: bool = False) -> int:
         )
         try:
             services.start()
-            variables = {"DEADLETTERS_DATA_DIR": str(data), "DEADLETTERS_DEMO": "on" if is_demo_enabled() else "off"}
-            return _run(argv, services.environment | variables, services.bin_dir)
+            return _run(argv, services.environment | {"DEADLETTERS_DATA_DIR": str(data)}, services.bin_dir)
         finally:
             services.stop()
 

@@ -145,7 +145,7 @@ class Postgres:
         log_offset = self.log.stat().st_size if self.log.exists() else 0
         self.process = processes.start(self.command())
         while self.process.poll() is None:
-            if self._is_ready():
+            if self.is_ready():
                 return True
             if time.monotonic() > deadline:
                 self.stop()
@@ -168,7 +168,7 @@ class Postgres:
             argv=argv, directory=self.paths.postgres, log=self.log, stop=STOP_SIGNALS, server_user=self.server_user
         )
 
-    def _is_ready(self) -> bool:
+    def is_ready(self) -> bool:
         """Return True if the server is accepting connections, even if it rejects the password."""
         try:
             psycopg.connect(self._superuser_conninfo(), connect_timeout=5).close()

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
@@ -30,7 +30,8 @@ class Command:
 
     argv: Sequence[str | Path]
     directory: Path
-    log: Path
+    log: Path | None
+    """None sends the output to this process's standard error."""
     environment: dict[str, str] = field(default_factory=lambda: dict(os.environ))
     stop: StopSignals
     server_user: ServerUser | None = None
@@ -44,7 +45,7 @@ def start(command: Command) -> subprocess.Popen[bytes]:
     user_options: dict[str, object] = {}
     if command.server_user is not None:
         user_options = {"user": command.server_user.uid, "group": command.server_user.gid, "extra_groups": []}
-    with command.log.open("ab") as log:
+    with command.log.open("ab") if command.log else nullcontext(sys.stderr) as log:
         process = subprocess.Popen(  # type: ignore[call-overload]
             [os.fspath(part) for part in command.argv],
             cwd=command.directory,

@@ -35,7 +35,7 @@ class DataDirLock:
 
 @contextmanager
 def lock_data_dir(paths: DataPaths) -> Iterator[DataDirLock]:
-    """Lock the data directory.
+    """Lock the data directory, and stop any processes that an earlier launcher has left behind.
 
     Raises:
         StartupError: Another process holds the lock, or the directory is unusable.
@@ -49,6 +49,8 @@ def lock_data_dir(paths: DataPaths) -> Iterator[DataDirLock]:
         _lock(descriptor, paths)
         lock = DataDirLock(descriptor=descriptor)
         lock.record_owner("")
+        for pid in processes.find_orphans(paths.data):
+            processes.stop_pid(pid, ORPHAN_STOP_SIGNALS)
         yield lock
     finally:
         os.close(descriptor)
@@ -94,7 +96,7 @@ class Services:
 
 
 def create_services(paths: DataPaths, *, database: bool, broker: bool, durable: bool = True) -> Services:
-    """Stop orphaned processes and configure the servers, without starting them.
+    """Configure the servers, without starting them.
 
     Args:
         paths: A data directory that the caller has locked.
@@ -102,8 +104,6 @@ def create_services(paths: DataPaths, *, database: bool, broker: bool, durable: 
         broker: Whether to embed Valkey.
         durable: If False, PostgreSQL runs without fsync.
     """
-    for pid in processes.find_orphans(paths.data):
-        processes.stop_pid(pid, ORPHAN_STOP_SIGNALS)
     server_user = get_server_user(paths) if database or broker else None
     owner = (server_user.uid, server_user.gid) if server_user else None
     if server_user is not None and not server_user.can_enter(paths.data):

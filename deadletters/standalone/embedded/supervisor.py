@@ -37,8 +37,10 @@ class Child:
     def has_exited(self) -> bool:
         return self.process is not None and self.process.poll() is not None
 
-    def exit_code(self) -> int | None:
-        return self.process.returncode if self.process else None
+    def describe_exit(self) -> str:
+        assert self.process is not None
+        log = f" (see {self.command.log})" if self.command.log else ""
+        return f"The {self.name} process exited with code {self.process.returncode}{log}"
 
 
 @dataclass(kw_only=True)
@@ -60,11 +62,8 @@ class Supervisor:
         """Raise StartupError if a child has exited. During start-up this indicates bad configuration."""
         for child in self.children:
             if child.has_exited():
-                output = "\n".join(tail(child.command.log).strip().splitlines()[-20:])
-                raise StartupError(
-                    f"{output}\nThe {child.name} process failed to start (exit code {child.exit_code()}): "
-                    f"see {child.command.log}."
-                )
+                output = tail(child.command.log).strip().splitlines()[-20:] if child.command.log else []
+                raise StartupError("\n".join([*output, f"{child.describe_exit()} while it was starting."]))
 
     def run_forever(self) -> None:
         """Supervise until a signal handler raises an exception."""
@@ -79,7 +78,7 @@ class Supervisor:
             self._check_child(child)
         if time.monotonic() - self._rotated_at > ROTATE_SECONDS:
             self._rotated_at = time.monotonic()
-            for log in {command.log for command in self._commands()}:
+            for log in {command.log for command in self._commands() if command.log}:
                 rotate(log)
 
     def stop(self) -> None:
@@ -117,10 +116,7 @@ class Supervisor:
         if time.monotonic() - child.started_at > BACKOFF_RESET_SECONDS:
             child.backoff_seconds = INITIAL_BACKOFF_SECONDS
         child.restart_at = time.monotonic() + child.backoff_seconds
-        self.report(
-            f"The {child.name} process exited with code {child.exit_code()} and will restart "
-            f"in {child.backoff_seconds:.0f} s: see {child.command.log}."
-        )
+        self.report(f"{child.describe_exit()} and will restart in {child.backoff_seconds:.0f} s.")
         child.backoff_seconds = min(child.backoff_seconds * 2, MAX_BACKOFF_SECONDS)
 
     def _check_servers(self) -> None:

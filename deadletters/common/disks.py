@@ -1,0 +1,23 @@
+"""Tell whether a directory outlives the machine's next restart."""
+
+import os
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+_TEMPORARY_DIRECTORIES = ("/tmp", "/dev/shm", "/run")  # noqa: S108 - only compared
+_CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
+
+
+def is_temporary(directory: Path) -> bool:
+    """Return True if a restart of the host, or the replacement of its container, would delete the directory."""
+    directory = directory.resolve()
+    mount = next(path for path in (directory, *directory.parents) if os.path.ismount(path))
+    for temporary in {Path(path).resolve() for path in (tempfile.gettempdir(), *_TEMPORARY_DIRECTORIES)}:
+        if directory.is_relative_to(temporary) and temporary.is_relative_to(mount):  # Not a volume inside it.
+            return True
+    with suppress(OSError):
+        if b" %s tmpfs " % os.fsencode(mount) in Path("/proc/mounts").read_bytes():
+            return True
+    is_container = "KUBERNETES_SERVICE_HOST" in os.environ or any(map(os.path.exists, _CONTAINER_MARKERS))
+    return is_container and mount == Path(mount.root)

@@ -1,0 +1,72 @@
+"""`deadletters backup` and `restore`. They find PostgreSQL's programs, which are often not on PATH."""
+
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from psycopg import ProgrammingError
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from deadletters.standalone.embedded.account import get_server_user
+from deadletters.standalone.embedded.exceptions import StartupError
+from deadletters.standalone.embedded.paths import DataPaths, data_dir
+from deadletters.standalone.embedded.postgres import Postgres
+from deadletters.standalone.embedded.services import create_services, lock_data_dir
+from deadletters.standalone.embedded.urls import database_url
+from deadletters.standalone.environment import env, get_external_database_url
+
+
+def backup(file: Path) -> None:
+    """Dump the database to a private file. An earlier file is replaced only by a complete dump."""
+    paths = DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))
+    if not (get_external_database_url() or paths.postgres.exists()):
+        raise StartupError(f"{paths.data} contains no database. Set DEADLETTERS_DATA_DIR or DATABASE_URL.")
+    if file.is_symlink() or (file.exists() and not file.is_file()) or not file.parent.is_dir():
+        raise StartupError(f"{file} is not the name of a regular file in an existing directory.")
+    with _use_database(paths) as (bin_dir, url), tempfile.TemporaryDirectory(dir=file.parent) as staging:
+        dump = Path(staging, file.name)
+        dump.touch(mode=0o600)
+        _run(bin_dir / "pg_dump", url, "--format=custom", f"--file={dump}")
+        dump.replace(file)
+
+
+def restore(file: Path) -> None:
+    """Restore a dump in one transaction, which fails if the database already has its tables."""
+    if not file.is_file():
+        raise StartupError(f"{file} is not a file.")
+    with _use_database(DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))) as (bin_dir, url):
+        _run(bin_dir / "pg_restore", url, "--no-owner", "--single-transaction", str(file.absolute()))
+
+
+@contextmanager
+def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
+    """Yield the directory of the programs and the database's URL. Start the embedded server if it is needed."""
+    url = get_external_database_url()
+    postgres = Postgres(paths=paths, server_user=None if url else get_server_user(paths))
+    if url or (paths.postgres.exists() and postgres.is_ready()):
+        yield postgres.bin_dir, url or database_url(paths.data)
+        return
+    with lock_data_dir(paths):
+        services = create_services(paths, database=True, broker=False)
+        try:
+            services.start()
+            yield postgres.bin_dir, database_url(paths.data)
+        finally:
+            services.stop()
+
+
+def _run(program: Path, url: str, *arguments: str) -> None:
+    try:
+        parameters = {"connect_timeout": "10"} | {name: str(value) for name, value in conninfo_to_dict(url).items()}
+    except ProgrammingError:
+        raise StartupError("DATABASE_URL: the URL is invalid, or has an option that PostgreSQL lacks.") from None
+    # Other users can read a command's arguments, but not its environment.
+    environment = os.environ | ({"PGPASSWORD": parameters.pop("password")} if "password" in parameters else {})
+    command = [str(program), "--no-password", f"--dbname={make_conninfo(**parameters)}", *arguments]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
+    if result.returncode:
+        error = result.stderr.strip().partition("\n")[0] or f"{program.name} exited with code {result.returncode}"
+        raise StartupError(f"Nothing was changed. {error}")
