@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from celery.signals import worker_init
+from celery import Celery
 from django.apps import AppConfig
 from django.db.models.signals import post_migrate, pre_migrate
 
@@ -15,6 +15,7 @@ class DeadLettersConfig(AppConfig):
     def ready(self) -> None:
         from deadletters import bootstrap, checks, sql, tasks  # noqa: F401 - registers checks and tasks
         from deadletters.alerts.channels import DESTINATION_PREFIX, AlertTransport
+        from deadletters.client.connecting import connect_by_default
         from deadletters.connectors.transport import ConnectorTransport
         from deadletters.models import DeadLetter, DeadLetterSubject
         from queues import definitions, fixtures, migrating
@@ -25,18 +26,14 @@ class DeadLettersConfig(AppConfig):
         pre_migrate.connect(bootstrap.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         migrating.before_removal.connect(bootstrap.delete_auth_groups, sender=self)
-        worker_init.connect(_install_celery_capture)
+        connect_by_default(_open_celery_connector)
         fixtures.suspend_triggers("deadletters.counted", DeadLetter, DeadLetterSubject)
         RESERVED_PREFIXES.update({CONNECTOR_PREFIX: ConnectorTransport(), DESTINATION_PREFIX: AlertTransport()})
 
 
-def _install_celery_capture(sender: Any, **_: Any) -> None:
-    from deadletters.client.connecting import is_connected
+def _open_celery_connector(app: Celery) -> Any:
     from deadletters.connectors.celery import CeleryConnector, LocalDashboard
     from deadletters.connectors.registry import get_connectors
 
     connector = next((each for each in get_connectors().values() if isinstance(each, CeleryConnector)), None)
-    if connector and not is_connected(sender.app):
-        from deadletters.client import worker  # Importing it connects signal receivers.
-
-        worker.install(sender, connector.capture, LocalDashboard(connector, sender.app))
+    return (connector.capture, LocalDashboard(connector, app)) if connector else None

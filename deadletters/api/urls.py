@@ -35,6 +35,7 @@ endpoints = [
     path("worker/records/", workers.Records.as_view(), name="worker_records"),
     path("worker/claims/", workers.Claims.as_view(), name="worker_claims"),
     path("worker/heartbeats/", workers.Heartbeats.as_view(), name="worker_heartbeats"),
+    path("worker/checks/", workers.Checks.as_view(), name="worker_checks"),
 ]
 
 urlpatterns = [

@@ -40,6 +40,7 @@ from deadletters.conf import conf
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
 from deadletters.connectors.remote import batches, claims, tokens
 from deadletters.connectors.task_counts import COUNT_FIELDS
+from deadletters.connectors.task_queues import describe_check
 from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf as queues_conf
@@ -220,13 +221,23 @@ class Heartbeat(serializers.Serializer):
     task_counts = DictField(child=DictField(child=IntegerField()), required=False, help_text="New outcomes by task.")
     counts_sequence = IntegerField(required=False, help_text="The counts are added only if this number has grown.")
     fail_on_logged_error = ListField(child=CharField(), required=False)
-    checks = ListField(child=CharField(), required=False, help_text="What the worker checks before a recovery runs.")
+    checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
     is_stopped = BooleanField(required=False)
 
 
 class HeartbeatResult(serializers.Serializer):
     source = CharField()
     time = serializers.DateTimeField(help_text="The dashboard's clock.")
+
+
+class Check(serializers.Serializer):
+    task_id = UUIDField()
+
+
+class CheckResult(serializers.Serializer):
+    source = CharField()
+    workers = ListField(child=DictField(), help_text="Some fields of the last heartbeat of each live worker.")
+    letter_url = CharField(allow_null=True, help_text="The page of the test task's letter. It may be relative.")
 
 
 class Records(WorkerEndpoint):
@@ -273,6 +284,14 @@ class Heartbeats(WorkerEndpoint):
         with statement_timeout(conf().page_timeout_seconds):
             claims.record_contact(source, **status)
         return {"source": source, "time": timezone.now().isoformat()}
+
+
+class Checks(WorkerEndpoint):
+    @WorkerOperation(id="get_check", body=Check, response=CheckResult)
+    def post(self, source: str, body: bytes) -> dict[str, Any]:
+        """List the source's live workers, and look for the letter of a test task. This changes nothing."""
+        with statement_timeout(conf().page_timeout_seconds):
+            return describe_check(source, **_parse(body, ("task_id",), {}))
 
 
 def _parse(

@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from celery import Celery
 from celery.app.utils import find_app
 
+from deadletters.client import check
 from deadletters.client.replay import command as replay
 from deadletters.common.exceptions import QueuesError
 from deadletters.common.text import escape_controls
 
-COMMANDS = {"replay": replay}
+COMMANDS = {"check": check, "replay": replay}
 """Each module has `HELP`, `add_arguments(parser)` and `handle(app, options)`, which returns the exit status."""
 
 _APP_HELP = 'the value that follows "celery -A" when you start a worker'

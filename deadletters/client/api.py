@@ -37,6 +37,10 @@ class RequestFailed(DashboardError):
         self.status = status
 
 
+class TokenRefused(DashboardError):
+    """The token is malformed, unknown or has ended."""
+
+
 class API:
     """Makes requests with a source's token, on one connection. It verifies certificates and follows no redirects."""
 
@@ -51,6 +55,7 @@ class API:
             problem = "DEADLETTERS_URL must be the dashboard's address, such as https://letters.example."
         elif not re.fullmatch(r"[!-~]+", self.token):
             problem = "DEADLETTERS_TOKEN must be the token that the dashboard's Sources page has shown."
+            raise TokenRefused(problem, is_permanent=True)
         else:
             try:
                 return self._create_connection()
@@ -123,7 +128,7 @@ class API:
                 return DashboardBusy("The dashboard is busy.", retry_seconds=seconds * random.uniform(0.5, 1))  # noqa: S311
             case HTTPStatus.UNAUTHORIZED:
                 message = f"The dashboard at {self.url} does not accept DEADLETTERS_TOKEN. It may have been revoked."
-                return DashboardError(message, is_permanent=True)
+                return TokenRefused(message, is_permanent=True)
             case code if 300 <= code < 400:
                 location = excerpt(response.headers.get("Location", "").partition("?")[0], 200)
                 advice = f"It redirects to {location}. Check DEADLETTERS_URL."

@@ -22,6 +22,7 @@ from kombu.entity import Queue
 from kombu.exceptions import ContentDisallowed, SerializerNotInstalled
 from kombu.message import Message
 
+from deadletters.client import check_task
 from deadletters.client.brokers import describe_broker
 from deadletters.client.counts import TaskCounter
 from deadletters.client.deaths import MAX_DEATHS
@@ -149,8 +150,8 @@ class Capture:
         self.wakeup = threading.Event()
 
     def is_excluded(self, task_name: str) -> bool:
-        patterns = (value for value in self.options.exclude if isinstance(value, str))
-        return any(fnmatchcase(task_name, pattern) for pattern in ("deadletters.*", *patterns))
+        patterns = ("deadletters.*", *(value for value in self.options.exclude if isinstance(value, str)))
+        return task_name != check_task.NAME and any(fnmatchcase(task_name, pattern) for pattern in patterns)
 
     def get_excluded_errors(self, recovery: Recovery | None) -> frozenset[str]:
         """Name the exception classes that make no record. A recovery has none, because its letter needs an outcome."""

@@ -2,6 +2,7 @@
 
 import logging
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -9,11 +10,15 @@ from celery import Celery, signals
 
 from deadletters.client.capture import Capture, Options
 from deadletters.client.directories import SpoolLocation
+from deadletters.client.reporter import Dashboard
 
 log = logging.getLogger(__package__)
 
-_INSTALLER = "deadletters_installer"
-"""The attribute of a connected app that holds the function which turns on capture in a worker."""
+Connection = tuple[Capture, Dashboard]
+
+_OPENER = "deadletters_opener"
+"""The attribute of a connected app that holds the function which returns its `Connection`."""
+_default_openers: list[Callable[[Celery], Connection | None]] = []
 
 
 def connect(
@@ -49,34 +54,39 @@ def connect(
     checked = Options(**options)
     arguments = {"URL": url, "TOKEN": token, "BUILD": build, "SPOOL_DIR": spool_dir, "CA_FILE": ca_file}
 
-    def install(worker: Any) -> None:
+    def open_remote(app: Celery) -> Connection | None:
         values = {name: str(value or os.getenv(f"DEADLETTERS_{name}", "")).strip() for name, value in arguments.items()}
-        _install(worker, values, checked)
+        if not values["URL"] and not values["TOKEN"]:
+            signals.worker_ready.connect(_warn_about_missing_settings)  # Logging has not been set up yet.
+            return None
+        from deadletters.client import api, remote
 
-    setattr(app, _INSTALLER, install)
+        client = api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None)
+        location = SpoolLocation(app, values["SPOOL_DIR"], client.url, client.token)
+        capture = Capture(location.directory, values["BUILD"], checked, location.find_spools)
+        return capture, remote.RemoteDashboard(client, capture, app)
+
+    setattr(app, _OPENER, open_remote)
     signals.worker_init.connect(_on_worker_init)
 
 
-def is_connected(app: Celery) -> bool:
-    """Return True if `connect()` has been called for the app."""
-    return hasattr(app, _INSTALLER)
+def connect_by_default(opener: Callable[[Celery], Connection | None]) -> None:
+    """Set the function that connects the apps for which `connect()` has not been called."""
+    _default_openers[:] = [opener]
+    signals.worker_init.connect(_on_worker_init)
+
+
+def open_connection(app: Celery) -> Connection | None:
+    """Return what the app's workers use to capture and report failures, or None if they capture nothing."""
+    opener = getattr(app, _OPENER, None) or next(iter(_default_openers), None)
+    return opener(app) if opener else None
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:
-    if install := getattr(sender.app, _INSTALLER, None):
-        install(sender)
+    if connection := open_connection(sender.app):
+        from deadletters.client import worker  # Importing it connects signal receivers.
 
-
-def _install(controller: Any, values: dict[str, str], options: Options) -> None:
-    if not values["URL"] and not values["TOKEN"]:
-        signals.worker_ready.connect(_warn_about_missing_settings)  # Logging has not been set up yet.
-        return
-    from deadletters.client import api, remote, worker  # Importing `worker` connects signal receivers.
-
-    client = api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None)
-    location = SpoolLocation(controller.app, values["SPOOL_DIR"], client.url, client.token)
-    capture = Capture(location.directory, values["BUILD"], options, location.find_spools)
-    worker.install(controller, capture, remote.RemoteDashboard(client, capture, controller.app))
+        worker.install(sender, *connection)
 
 
 def _warn_about_missing_settings(**_: Any) -> None:

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
 from typing import Any
+from urllib.parse import urljoin
 from uuid import UUID, uuid4
 
 from celery import Celery
@@ -84,6 +85,16 @@ class RemoteDashboard:
         except RequestFailed as error:
             if error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:  # Such a task is only in the journal.
                 raise
+
+    def get_check(self, task_id: str) -> dict[str, Any]:
+        try:
+            check = self.api.post("checks", {"task_id": task_id}, "workers")
+        except RequestFailed as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            self.api.post("records", {"records": []}, "results")  # This fails too if the URL is wrong.
+            raise DashboardError("The dashboard is too old for this command. Upgrade it.") from None
+        return check | {"letter_url": check["letter_url"] and urljoin(self.api.url, check["letter_url"])}
 
     def _correct_time(self, record: Record) -> Record:
         """Use the dashboard's clock, because it compares the times of failures and successes on different hosts."""

@@ -12,6 +12,7 @@ from uuid import uuid4
 from celery import Celery
 from kombu.entity import Queue
 
+from deadletters.client import check_task
 from deadletters.client.brokers import describe_broker, get_broker_addresses
 from deadletters.client.capture import Capture
 from deadletters.client.recoveries import list_own_destinations
@@ -69,6 +70,9 @@ class Dashboard(Protocol):
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
         """Publish the recoveries that are waiting for a worker. Return the seconds until there may be more."""
+
+    def get_check(self, task_id: str) -> dict[str, Any]:
+        """Return the `source`, its live `workers`, and the `letter_url` of a task that `check` has sent, or None."""
 
 
 class Worker(Protocol):
@@ -236,7 +240,7 @@ class Reporter(threading.Thread):
             "dropped": self.spool.count_dropped(),
             "warnings": [*self.capture.find_warnings(), *filter(None, errors)],
             "is_stopped": is_stopped,
-            "checks": ["signature"],
+            "checks": ["signature", check_task.NAME],
             "fail_on_logged_error": list(self.capture.options.fail_on_logged_error),
         }
         self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())

@@ -14,7 +14,7 @@ MAX_ROUTES = 2_000
 def list_routes(app: Celery) -> dict[str, str]:
     """Return queues by task name. A task is left out if its router needs arguments, or reaches several queues."""
     routes = {}
-    for name in sorted(name for name in app.tasks if not name.startswith("celery."))[:MAX_ROUTES]:
+    for name in sorted(name for name in app.tasks if not name.startswith(("celery.", "deadletters.")))[:MAX_ROUTES]:
         with suppress(Exception):  # A router is the application's code.
             routes[name] = _find_queue(app, app.tasks[name])
     return routes

@@ -29,7 +29,7 @@ from deadletters.connectors.heartbeats import save_heartbeat
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
 from deadletters.connectors.running import save_running
-from deadletters.connectors.task_queues import WorkerConnector
+from deadletters.connectors.task_queues import WorkerConnector, describe_check
 from queues.conf import conf
 from queues.core.outcomes import Terminal
 from queues.db import use_unpooled_connection
@@ -136,18 +136,22 @@ class LocalDashboard:
         with _use_database():
             save_running(self.connector.name, tasks)
 
+    def get_check(self, task_id: str) -> dict[str, Any]:
+        with _use_database("The database cannot be used"):
+            return describe_check(self.connector.name, UUID(task_id))
+
     def recover(self, _status: Status, _queues: Sequence[Queue]) -> float:
         """Do nothing. The outbox publishes recoveries, which also wakes workers that are scaled to zero."""
         return HEARTBEAT_SECONDS
 
 
 @contextmanager
-def _use_database() -> Iterator[None]:
+def _use_database(problem: str = "The spool cannot be imported") -> Iterator[None]:
     connection = use_unpooled_connection()  # This process forks the worker's other processes.
     try:
         yield
     except (ConnectorError, Error) as error:
-        raise DashboardError(f"The spool cannot be imported: {mask_and_truncate(str(error), 500)}") from error
+        raise DashboardError(f"{problem}: {mask_and_truncate(str(error), 500)}") from error
     finally:
         with suppress(Error):
             connection.close()

@@ -1,7 +1,14 @@
 """What the heartbeats of a source's Celery workers say about its queues."""
 
 from collections.abc import Collection
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
 
+from django.urls import NoReverseMatch
+
+from deadletters.client import check_task
+from deadletters.conf import conf
 from deadletters.connectors.base import Connector
 from deadletters.models import DeadLetter, SourceWorker
 from queues.db import fetch_value
@@ -24,6 +31,19 @@ def find_new_route(letter: DeadLetter) -> str | None:
     queue = load_routes([letter.source_table]).get((letter.source_table, letter.message_type))
     sql = f"SELECT {FAILED_ROUTE_SQL} FROM wh_dead_letters l WHERE dead_letter_id = %s"  # noqa: S608 - a constant
     return None if queue in (letter.destination, fetch_value(sql, [letter.pk])) else queue
+
+
+def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
+    """Return what the client's `check` command asks for: the live workers, and the letter of its task."""
+    workers = SourceWorker.objects.live().filter(source=source).order_by("-last_seen_at")
+    letters = DeadLetter.objects.filter(source_table=source, source_id=task_id, message_type=check_task.NAME)
+    url = None
+    if letter := letters.only("pk").first():
+        url = str(letter.pk)  # A worker's settings may lack the dashboard's URLs.
+        with suppress(NoReverseMatch, AttributeError):
+            url = conf().base_url.rstrip("/") + letter.get_absolute_url()
+    fields = ("name", "destinations", "checks", "spool_id", "warnings")
+    return {"source": source, "workers": list(workers.values(*fields)[:MAX_WORKERS]), "letter_url": url}
 
 
 class WorkerConnector(Connector):

@@ -122,7 +122,7 @@ class SourceWorker(models.Model):
         refused: Records that the dashboard has refused, and the worker keeps.
         dropped: Records that were lost because the spool was full.
         counts_sequence: The number of its last batch of task counts, or None if it reports no counts.
-        checks: What it checks before a recovered task runs, such as "signature". Version 0.1.0 reports none.
+        checks: The checks that it supports, such as "signature". Version 0.1.0 reports none.
         fail_on_logged_error: The patterns in its option of that name.
         connected_since: The start of its current series of requests without a long gap.
         is_stopped: It has reported that it is shutting down.

@@ -157,5 +157,5 @@ API_RULES = {
     "schema": {"GET": set()},
 }
 """The permissions that each method of an API URL needs, all of them, in addition to a token."""
-WORKER_API_RULES = {name: {"POST"} for name in ("worker_records", "worker_claims", "worker_heartbeats")}
+WORKER_API_RULES = {f"worker_{name}": {"POST"} for name in ("records", "claims", "heartbeats", "checks")}
 """The methods of the API URLs that accept only the token of a source."""

@@ -86,6 +86,7 @@ PARAMETERS = {
 API_BODIES = {
     "worker_claims": {"worker_id": "1" * 32, "claim_id": "2" * 32, "destinations": ["default"]},
     "worker_heartbeats": {"worker_id": "1" * 32},
+    "worker_checks": {"task_id": "1" * 32},
     "letter_notes": {"text": "x"},
     "group_notes": {"text": "x"},
     "subject_notes": {"text": "x", "type": "order", "id": "42"},

@@ -1,0 +1,187 @@
+"""The client's `check` command."""
+
+import json
+import logging
+import os
+import sys
+import time
+from argparse import ArgumentParser, Namespace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from typing import Any
+from uuid import uuid4
+
+from celery import Celery
+from celery.app.routes import Router
+from kombu.entity import Queue
+
+from deadletters.client import check_task
+from deadletters.client.api import TokenRefused
+from deadletters.client.brokers import connect_for_recovery, describe_broker
+from deadletters.client.connecting import open_connection
+from deadletters.client.remote import BROKER_TIMEOUT_SECONDS, RemoteDashboard
+from deadletters.client.reporter import DashboardBusy, DashboardError
+from deadletters.client.spool import Spool
+from deadletters.common.publisher import disconnect, open_channel
+from deadletters.common.text import escape_controls
+
+HELP = "check the connection to the dashboard, and send a harmless task that fails until it is recovered"
+POLL_SECONDS = 0.5
+
+NOT_CONNECTED = (
+    "The app is not connected to a dashboard. Call deadletters.client.connect(app) where it is created, and set "
+    "DEADLETTERS_URL and DEADLETTERS_TOKEN as for its workers."
+)
+NO_WORKER = (
+    "No worker of {source} is connected. Start one, or restart it with the same code and settings as this command. "
+    "If one is running, its log says why it cannot connect."
+)
+NO_LETTER = (
+    "No failure has reached the dashboard after {seconds} seconds. Either the workers of the queue “{queue}” are busy, "
+    "have stopped or use another broker, or a worker that is not connected took the task. Look for {task_id} in their "
+    "logs, or try another --queue or a longer --timeout."
+)
+
+
+class CheckFailed(Exception):
+    """The message says what to do."""
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    parser.add_argument("--queue", help="the queue for the task (default: one that a connected worker consumes)")
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=int,
+        default=30,
+        help="how long to wait for a worker, and then for the failure (default: %(default)s)",
+    )
+
+
+def handle(app: Celery, options: Namespace) -> int:
+    logging.getLogger(__package__).disabled = True  # The log would repeat the problems.
+    check = Check(app, options)
+    check.run()
+    return int(check.has_failed)
+
+
+class Check:
+    """Prints a line for each step. It sends no heartbeat, so it never counts as a worker."""
+
+    def __init__(self, app: Celery, options: Namespace) -> None:
+        self.app, self.options, self.task_id, self.has_failed = app, options, str(uuid4()), False
+
+    def run(self) -> None:
+        with self.step("settings"):
+            if not (connection := open_connection(self.app)):
+                raise CheckFailed(NOT_CONNECTED)
+            capture, self.dashboard = connection
+        if self.has_failed:
+            return
+        api = self.dashboard.api if isinstance(self.dashboard, RemoteDashboard) else None
+        with self.step("url" if api else "database"):
+            source = self.dashboard.get_check(self.task_id)["source"]
+            if api:
+                self.write("ok", "url", f"The dashboard answers at {api.url}.")
+            self.write("ok", "token" if api else "database", f"Failures belong to the source {source}.")
+        with self.step("spool"):
+            check_spool(capture.spool)
+            self.write("ok", "spool", f"{capture.spool.directory.parent} can be written.")
+        with self.step("broker"), self.connect_to_broker():
+            self.write("ok", "broker", f"{describe_broker(self.app)} answers.")
+        if not self.has_failed:
+            with self.step("worker"):
+                queue = self.find_queue()
+        if not self.has_failed:
+            with self.step("task"):
+                self.send_task(queue)
+
+    def find_queue(self) -> str:
+        """Return a queue whose connected workers all have the task. An older client would discard it."""
+        state = self.wait_for("workers")
+        if not (workers := state["workers"]):
+            raise CheckFailed(NO_WORKER.format(source=state["source"]))
+        queues = {name for worker in workers for name in worker["destinations"]}
+        if (chosen := self.options.queue) and chosen not in queues:
+            raise CheckFailed(f"No connected worker consumes “{chosen}”. They consume: {', '.join(sorted(queues))}.")
+        older = [worker for worker in workers if check_task.NAME not in worker["checks"]]
+        queues = ({chosen} if chosen else queues).difference(*(worker["destinations"] for worker in older))
+        if not queues:
+            names = ", ".join(sorted(worker["name"] for worker in older)[:5])
+            raise CheckFailed(f"Workers with an older client would discard the task. Upgrade or stop them: {names}.")
+        # A queue that the app does not name may be a worker's private one.
+        default, known = self.app.conf.task_default_queue, self.app.amqp.queues
+        queue = str(min(queues, key=lambda name: (name != default, name not in known, name)))
+        workers = [worker for worker in workers if queue in worker["destinations"]]
+        for warning in dict.fromkeys(text for worker in workers for text in worker["warnings"]):
+            self.write("warning", "worker", warning)
+        if name := next((worker["name"] for worker in workers if not worker["spool_id"]), None):
+            raise CheckFailed(f"{name} cannot use its spool. Correct its DEADLETTERS_SPOOL_DIR or spool_dir.")
+        self.write("ok", "worker", f"{workers[0]['name']} is connected, and consumes the queue “{queue}”.")
+        return queue
+
+    def send_task(self, queue: str) -> None:
+        with self.connect_to_broker() as connection:
+            self.app.send_task(
+                check_task.NAME,
+                [datetime.now(UTC).isoformat()],
+                task_id=self.task_id,
+                connection=connection,
+                router=Router(app=self.app),  # The app's routes could send it elsewhere.
+                queue=Queue(queue),
+                declare=[],
+                serializer="json" if "json" in self.app.conf.accept_content else None,
+                ignore_result=True,
+                retry=False,
+            )
+        if not (url := self.wait_for("letter_url")["letter_url"]):
+            raise CheckFailed(NO_LETTER.format(seconds=self.options.timeout, queue=queue, task_id=self.task_id))
+        self.write("ok", "task", f"The task has failed on purpose. Choose Recover, and it will succeed: {url}")
+
+    def wait_for(self, key: str) -> dict[str, Any]:
+        """Return the dashboard's answer as soon as it has a value for `key`, or when the time is up."""
+        deadline = time.monotonic() + self.options.timeout
+        while time.monotonic() < deadline:
+            with suppress(DashboardBusy):
+                if (state := self.dashboard.get_check(self.task_id))[key]:
+                    return state
+            time.sleep(POLL_SECONDS)
+        return self.dashboard.get_check(self.task_id)
+
+    @contextmanager
+    def connect_to_broker(self) -> Iterator[Any]:
+        connection = connect_for_recovery(self.app, BROKER_TIMEOUT_SECONDS)
+        try:
+            open_channel(connection)
+            yield connection
+        except Exception as error:  # Each transport has its own exceptions.
+            raise CheckFailed(f"{describe_broker(self.app)} cannot be used ({error}). Check broker_url.") from error
+        finally:
+            disconnect(connection)
+
+    @contextmanager
+    def step(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # The app's settings can raise anything.
+            self.has_failed = True
+            text = str(error) if isinstance(error, CheckFailed | DashboardError) else repr(error)
+            self.write("failed", "token" if isinstance(error, TokenRefused) else name, text)
+
+    def write(self, status: str, name: str, text: str) -> None:
+        data = {"check": name, "status": status, "text": text}
+        line = f"{status:<8}{name:<10}{escape_controls(' '.join(text.split()))}"
+        sys.stdout.write(f"{json.dumps(data) if self.options.json else line}\n")
+        sys.stdout.flush()
+
+
+def check_spool(spool: Spool) -> None:
+    """Raise CheckFailed if the spool cannot be written. No directory is left, because the worker must own it."""
+    missing = [path for path in (spool.directory, *spool.directory.parents) if not os.path.lexists(path)]
+    spool.check_directory()
+    for path in missing:
+        with suppress(OSError):
+            path.rmdir()
+    if spool.write_error:
+        raise CheckFailed(f"{spool.write_error} Run this as the worker's user, or set another DEADLETTERS_SPOOL_DIR.")

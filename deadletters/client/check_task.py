@@ -1,0 +1,18 @@
+"""The harmless task that the `check` command sends. Importing this module registers it with every Celery app."""
+
+from celery import Task, shared_task
+
+from deadletters.common.tokens import TOKEN_HEADER
+
+NAME = "deadletters.check"
+
+
+class ExpectedFailure(Exception):
+    """The failure that shows that a worker's failures reach the dashboard."""
+
+
+# The app's own base class could retry the task or report it elsewhere.
+@shared_task(name=NAME, bind=True, base=Task, ignore_result=True, acks_late=False)  # type: ignore[untyped-decorator]
+def fail_until_recovered(task: Task, sent_at: str) -> None:  # noqa: ARG001 - it keeps two checks from being identical
+    if not (task.request.get(TOKEN_HEADER) or TOKEN_HEADER in (task.request.headers or {})):
+        raise ExpectedFailure("This test task fails on purpose. Recover it, and it will succeed.")
