@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from inspect import signature
 from typing import Any, ClassVar
 
+from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues import publish
@@ -14,6 +15,9 @@ from queues.transports.base import OutgoingMessage
 
 DESTINATION_PREFIX = "alert:"
 TIMEOUT_SECONDS = 30
+ACTOR = log.Actor(name="alerts")
+DELIVERED = "alert_delivered"
+"""The audit action for the first notification that a channel has accepted."""
 
 # Chat services have no escape syntax in common, and Apprise passes text to several of them as it is. So each character
 # that could mention, link or format is replaced by one that looks like it.
@@ -115,6 +119,8 @@ def send(channel: str, notification: Notification) -> None:
     )
     if not result:
         raise AlertNotSent(f"The channel {channel!r} did not accept the notification. The log has the details.")
+    if not log.has_recorded(DELIVERED):
+        log.record(actor=ACTOR, action=DELIVERED, after={"channel": channel})
 
 
 class AlertTransport:

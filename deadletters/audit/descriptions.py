@@ -75,6 +75,7 @@ ACTIONS = {
     "source_limit_changed": (gettext_lazy("Change source limit"), gettext_lazy("Changed the sources of “%(name)s”")),
     "source_limit_deleted": (gettext_lazy("Delete source limit"), gettext_lazy("Lifted the limit of “%(name)s”")),
     "alert_test": (gettext_lazy("Test alert"), gettext_lazy("Requested a test notification for %(channel)s")),
+    "alert_delivered": (gettext_lazy("First alert"), gettext_lazy("Delivered the first alert, to %(channel)s")),
     "beat_task_added": (gettext_lazy("Add periodic task"), gettext_lazy("Added the periodic task “%(name)s”")),
     "beat_task_changed": (gettext_lazy("Change periodic task"), gettext_lazy("Changed the periodic task “%(name)s”")),
     "beat_task_deleted": (gettext_lazy("Delete periodic task"), gettext_lazy("Deleted the periodic task “%(name)s”")),

@@ -147,6 +147,12 @@ def record_many(
     return OperatorAction.objects.bulk_create(rows)
 
 
+def has_recorded(*actions: str) -> bool:
+    """Return True if the log has an entry of one of these actions. Entries are never deleted."""
+    entries = OperatorAction.objects.alias(action_prefix=Left("action", NAME_PREFIX))  # The indexed expression.
+    return entries.filter(action_prefix__in=actions).exists()
+
+
 def record_denied(request: HttpRequest) -> None:
     """Audit a request that was refused for lack of a permission. Anonymous requests are ignored.
 

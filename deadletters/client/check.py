@@ -1,12 +1,12 @@
 """The client's `check` command."""
 
 import json
-import logging
 import os
 import sys
+import tempfile
 import time
 from argparse import ArgumentParser, Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any
@@ -60,7 +60,6 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(app: Celery, options: Namespace) -> int:
-    logging.getLogger(__package__).disabled = True  # The log would repeat the problems.
     check = Check(app, options)
     check.run()
     return int(check.has_failed)
@@ -179,9 +178,15 @@ class Check:
 def check_spool(spool: Spool) -> None:
     """Raise CheckFailed if the spool cannot be written. No directory is left, because the worker must own it."""
     missing = [path for path in (spool.directory, *spool.directory.parents) if not os.path.lexists(path)]
-    spool.check_directory()
-    for path in missing:
-        with suppress(OSError):
-            path.rmdir()
-    if spool.write_error:
-        raise CheckFailed(f"{spool.write_error} Run this as the worker's user, or set another DEADLETTERS_SPOOL_DIR.")
+    try:
+        spool.prepare_directory()
+        tempfile.TemporaryFile(dir=spool.directory).close()
+    except OSError as error:
+        raise CheckFailed(
+            f"{spool.directory.parent} cannot be written ({error.strerror or error}). Run this command as the worker's "
+            "user, or correct DEADLETTERS_SPOOL_DIR or spool_dir."
+        ) from error
+    finally:
+        for path in missing:
+            with suppress(OSError):
+                path.rmdir()

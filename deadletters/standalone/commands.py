@@ -15,10 +15,9 @@ from granian.constants import Interfaces
 
 from deadletters.standalone import prepare
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.environment import env
+from deadletters.standalone.environment import DEFAULT_PORT, env
 from queues.conf import conf
 
-DEFAULT_PORT = 8300
 WEB_THREADS = 8
 
 

@@ -14,6 +14,10 @@ from django.core.exceptions import ImproperlyConfigured
 TRUE = ("1", "on", "true", "yes")
 FALSE = ("0", "off", "false", "no", "")
 MIN_SECRET_KEY_LENGTH = 50
+DEFAULT_PORT = 8300
+INVALID_ALERT_URL = (
+    "DEADLETTERS_ALERT_URL: use an Apprise URL, such as slack://A/B/C or, for a webhook, jsons://host/path."
+)
 
 
 class Environment(environ.FileAwareEnv):  # type: ignore[misc]
@@ -117,6 +121,29 @@ def get_apps() -> list[str]:
 def is_demo_enabled() -> bool:
     """Return DEADLETTERS_DEMO, which is on by default only if both servers are embedded."""
     return env.flag("DEADLETTERS_DEMO", default=not (get_external_database_url() or get_external_broker_url()))
+
+
+def get_alert_channels() -> dict[str, str]:
+    """Return DEADLETTERS_ALERT_CHANNELS, with DEADLETTERS_ALERT_URL as the default channel. Errors quote no URL."""
+    channels = dict(pair.partition("=")[::2] for pair in env.text("DEADLETTERS_ALERT_CHANNELS").split())
+    if url := env.text("DEADLETTERS_ALERT_URL"):
+        if "://" not in url:
+            raise SystemExit(INVALID_ALERT_URL)
+        if channels.setdefault("default", url) != url:
+            raise SystemExit("DEADLETTERS_ALERT_URL: DEADLETTERS_ALERT_CHANNELS also has a channel named 'default'.")
+    return channels
+
+
+def get_base_url(allowed_hosts: list[str], *, is_https: bool) -> str:
+    """Return DEADLETTERS_BASE_URL. Notifications need one, so DEADLETTERS_ALERT_URL gives it a default."""
+    if (url := env.text("DEADLETTERS_BASE_URL")) or not env.text("DEADLETTERS_ALERT_URL"):
+        return url
+    host = next(
+        (host.lstrip(".") for host in allowed_hosts if host not in ("*", "localhost", "127.0.0.1", "[::1]")),
+        "127.0.0.1",
+    )
+    port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
+    return f"https://{host}" if is_https else f"http://{host}:{port}"
 
 
 def get_oidc_apps() -> list[dict[str, Any]]:

@@ -29,7 +29,7 @@ from deadletters.conf import conf
 from deadletters.standalone.celery import app
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import write_private
-from deadletters.standalone.environment import use_settings
+from deadletters.standalone.environment import INVALID_ALERT_URL, env, use_settings
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
 from queues.migrating import guard, reject_old_database
@@ -78,6 +78,10 @@ def migrate() -> None:
     Raises:
         StartupError: A check failed, the database is unusable, or a lock was not granted in time.
     """
+    from deadletters.alerts.channels import is_valid_url
+
+    if (url := env.text("DEADLETTERS_ALERT_URL")) and not is_valid_url(url):  # The system check names no variable.
+        raise StartupError(INVALID_ALERT_URL)
     pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
     try:
         with _migration_lock():

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from deadletters.standalone.celery import READY_FILE_ENV
-from deadletters.standalone.commands import DEFAULT_PORT, check_port, get_bind_address
+from deadletters.standalone.commands import check_port, get_bind_address
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.logs import rotate, tail
@@ -19,7 +19,13 @@ from deadletters.standalone.embedded.paths import DataPaths, data_dir, ensure_pr
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.supervisor import CHECK_INTERVAL_SECONDS, Child, Supervisor
 from deadletters.standalone.embedded.urls import secret_key
-from deadletters.standalone.environment import env, get_external_broker_url, get_external_database_url, is_demo_enabled
+from deadletters.standalone.environment import (
+    DEFAULT_PORT,
+    env,
+    get_external_broker_url,
+    get_external_database_url,
+    is_demo_enabled,
+)
 from deadletters.standalone.prepare import ADMIN_USERNAME
 
 PORTS_TRIED = 100

@@ -12,6 +12,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.audit.queries import get_actions_by_others
 from deadletters.core import permissions, visits
+from deadletters.core.rights import get_allowed_sources
 from deadletters.core.sections import load_section
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.sources import list_sources
@@ -19,6 +20,7 @@ from deadletters.models import DeadLetter
 from deadletters.operations.queries import depth, pauses
 from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import overview as queries
+from deadletters.reports.setup import get_setup
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
@@ -66,7 +68,17 @@ def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> An
     ]
 
 
+def _load_setup(request: HttpRequest, now: datetime, _source: str | None) -> dict[str, Any]:
+    return {
+        "setup": get_setup(now),
+        "can_add_source": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,
+        "can_add_rule": request.user.has_perm(permissions.ADD_ALERT_RULE),
+        "can_purge": request.user.has_perm(permissions.PURGE),
+    }
+
+
 SECTIONS = {
+    "setup": SectionDefinition(gettext_noop("First steps"), _load_setup),
     "summary": SectionDefinition(
         gettext_noop("Summary"), lambda _request, now, source: queries.get_summary(now=now, source=source)
     ),
@@ -86,7 +98,7 @@ SECTIONS = {
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 
-INLINE_SECTIONS = ("summary", "failures", "groups")
+INLINE_SECTIONS = ("setup", "summary", "failures", "groups")
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
 _allow_filters = allow_params(trend=one_of(span.name for span in trends.OVERALL_SPANS), source=check_source_param)
@@ -96,17 +108,19 @@ _allow_filters = allow_params(trend=one_of(span.name for span in trends.OVERALL_
 @require_safe
 @_allow_filters
 def overview(request: HttpRequest) -> HttpResponse:
-    """Show the overview, or setup instructions if there are no dead letters, and record the visit."""
+    """Show the overview, with the first steps while they are useful, and record the visit."""
     visits.record_visit(request.session)
     previous_visit = visits.get_previous_visit(request.session)
     now = timezone.now()
     filters = get_source_filter(request)
     has_letters = load_section("has_letters", DeadLetter.objects.exists)
     is_empty = has_letters.value is False
-    inline = ("summary",) if is_empty else INLINE_SECTIONS
+    inline = ("setup", "summary") if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
+    value = sections["setup"]["result"].value
     context = {
         "sections": sections,
+        "has_steps": value and value["setup"].is_unfinished and (is_empty or value["can_add_rule"]),
         "is_empty": is_empty,
         "previous_visit": previous_visit,
         "now": now,

@@ -58,7 +58,7 @@ class Worker:
         )
         (directory / "config.toml").write_text(CONFIG)
         (directory / "records").touch()
-        environment = {
+        self.environment = os.environ | {
             "DJANGO_SETTINGS_MODULE": "tests.settings",
             "DATABASE_URL": database_url(),
             "CELERY_BROKER_URL": broker_url,
@@ -72,7 +72,7 @@ class Worker:
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "celery", "-A", "deadletters.standalone", "worker", *options.split()],
-                env=os.environ | environment,
+                env=self.environment,
                 cwd=ROOT,
                 stdout=log,
                 stderr=log,
@@ -119,6 +119,18 @@ def worker(tmp_path, settings, connect):
     with closing(Worker(tmp_path, settings.CELERY_BROKER_URL, settings.CELERY_BROKER_TRANSPORT_OPTIONS)) as worker:
         connect(worker)
         yield worker
+
+
+@pytest.mark.slow
+def test_the_check_command_sends_a_task_that_succeeds_when_it_is_recovered(worker, lea):
+    command = [sys.executable, "-m", "deadletters.client", "check", "-A", "deadletters.standalone", "--timeout", "180"]
+
+    result = subprocess.run(command, env=worker.environment, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert result.returncode == 0, result.stdout + result.stderr
+    letter = DeadLetter.objects.get()
+    assert (letter.destination, letter.get_absolute_url() in result.stdout) == (worker.queue, True)
+    assert worker.recover(letter.source_id, lea).recovery_status == RecoveryStatus.RECOVERED
 
 
 def test_a_failed_task_is_captured_as_sent_and_its_recovery_resumes_the_chain(worker, lea, client):

@@ -171,6 +171,18 @@ def test_run_names_invalid_variable(start: Starter, name: str, value: str) -> No
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("template", ["{}", "slak://{}", "json://[{}", "slack://{}"])
+def test_migrate_names_an_invalid_alert_url_without_quoting_it(start: Starter, template: str) -> None:
+    secret = os.urandom(8).hex()
+    servers = {"DATABASE_URL": "postgresql://127.0.0.1:1/name", "CELERY_BROKER_URL": "redis://127.0.0.1:1"}
+    process = start("migrate", DEADLETTERS_ALERT_URL=template.format(secret), **servers)
+
+    (line,) = read_output(process).splitlines()
+
+    assert (line.startswith("DEADLETTERS_ALERT_URL: "), secret in line, process.returncode) == (True, False, 1)
+
+
+@pytest.mark.slow
 def test_run_reports_unreachable_database_without_password(start: Starter) -> None:
     url = "postgresql://user:secret@127.0.0.1:1/name"
     process = start("run", DATABASE_URL=url, CELERY_BROKER_URL="redis://127.0.0.1:1")

@@ -38,14 +38,6 @@ def create_worker(heartbeat_at, build="build-1"):
     )
 
 
-def test_setup_instructions_are_shown_until_the_first_letter(page):
-    assert len(select(page.get(OVERVIEW), "#setup h3")) == 4
-
-    create_letter()
-
-    assert not select(page.get(OVERVIEW), "#setup")
-
-
 @pytest.mark.parametrize(("figure", "expected"), [("open", 3), ("last-hour", 4)])
 def test_figure_links_to_its_letters(page, figure, expected):
     create_letter_aged(5)

@@ -1,0 +1,68 @@
+"""An installation that has never had an alert rule gets rules for its default channel."""
+
+import pytest
+from django.apps import apps
+
+from deadletters import bootstrap
+from deadletters.models import AlertRule
+from deadletters.standalone.environment import get_alert_channels, get_base_url
+from tests.support.admin_rows import admin_url
+from tests.support.factories import create_user
+
+pytestmark = pytest.mark.django_db
+
+URL = "json://127.0.0.1:9/?a=b"
+
+
+@pytest.fixture
+def migrate(settings):
+    def run(channel="default"):
+        settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {channel: URL}}
+        bootstrap.after_migrate(apps.get_app_config("deadletters"), "default")
+        return sorted(AlertRule.objects.values_list("kind", flat=True))
+
+    return run
+
+
+def test_rules_are_created_once_the_default_channel_exists(migrate):
+    assert migrate("chat") == []
+    assert migrate() == migrate() == ["connector_silent", "new_group", "regression", "run_stopped"]
+
+
+def test_deleted_rules_do_not_return(migrate):
+    migrate()
+    AlertRule.objects.all().delete()
+
+    assert migrate() == []
+
+
+def test_an_installation_that_has_had_its_own_rule_gets_none(migrate, client):
+    rule = AlertRule.objects.create(name="Mine", kind="spike", channel="chat")
+    assert migrate() == ["spike"]
+
+    client.force_login(create_user("root", is_superuser=True, is_staff=True))
+    client.post(admin_url(AlertRule, "delete", rule.pk), {"post": "yes"})
+
+    assert migrate() == []
+
+
+def test_the_variable_adds_the_default_channel_but_replaces_none(monkeypatch):
+    monkeypatch.setenv("DEADLETTERS_ALERT_URL", URL)
+    monkeypatch.setenv("DEADLETTERS_ALERT_CHANNELS", "chat=json://chat")
+    assert get_alert_channels() == {"chat": "json://chat", "default": URL}
+
+    monkeypatch.setenv("DEADLETTERS_ALERT_CHANNELS", "default=json://chat")
+    with pytest.raises(SystemExit, match="DEADLETTERS_ALERT_URL"):
+        get_alert_channels()
+
+
+def test_the_variable_gives_links_a_default_host(monkeypatch):
+    monkeypatch.setenv("DEADLETTERS_PORT", "8400")
+    assert get_base_url(["localhost"], is_https=False) == ""
+
+    monkeypatch.setenv("DEADLETTERS_ALERT_URL", URL)
+    assert get_base_url(["*"], is_https=False) == "http://127.0.0.1:8400"
+    assert get_base_url(["localhost", "letters.example"], is_https=True) == "https://letters.example"
+
+    monkeypatch.setenv("DEADLETTERS_BASE_URL", "https://shop.example")
+    assert get_base_url(["letters.example"], is_https=True) == "https://shop.example"
