@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -173,6 +174,11 @@ def use_settings() -> None:
     os.environ["DJANGO_SETTINGS_MODULE"] = env.text("DEADLETTERS_SETTINGS") or "deadletters.standalone.settings"
     if str(Path.cwd()) not in sys.path:
         sys.path.append(str(Path.cwd()))
+    name, spec = os.environ["DJANGO_SETTINGS_MODULE"], None
+    with suppress(ImportError):
+        spec = find_spec(name)
+    if spec is None:
+        raise SystemExit(f"DEADLETTERS_SETTINGS: {name!r} is neither installed nor in the working directory.")
 
 
 def database_settings(url: str) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.services import create_services
 
@@ -27,6 +28,14 @@ def wait_until(condition: Callable[[], object], description: str) -> None:
 def get_free_port() -> int:
     with socket.create_server(("127.0.0.1", 0)) as server:
         return server.getsockname()[1]
+
+
+def server_pids(data: Path) -> list[int]:
+    """Return the pids of the PostgreSQL and Valkey processes."""
+    pids = [int(entry.name) for entry in Path("/proc").glob("[0-9]*")]
+    return [
+        pid for pid in pids if any(processes.runs_in_directory(pid, data / name) for name in ("postgres", "valkey"))
+    ]
 
 
 def get_web_command(port: int) -> list[str]:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.launcher import Starter
+from tests.support.launcher import Starter, get_free_port
 
 
 @pytest.fixture
@@ -37,10 +37,11 @@ def start(shared_tmp: Path) -> Iterator[Starter]:
     The output goes to a pipe, unless `log` is given. Pass it for a long-running process, which a full pipe would block.
     """
     started: list[subprocess.Popen[str]] = []
+    defaults = {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data"), "DEADLETTERS_PORT": str(get_free_port())}
 
     def start(*arguments: str, log: Path | None = None, **environment: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "deadletters.standalone", *arguments]
-        variables = os.environ | {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data")} | environment
+        variables = os.environ | defaults | environment
         with log.open("w") if log else nullcontext(subprocess.PIPE) as output:
             process = subprocess.Popen(
                 command, env=variables, stdout=output, stderr=subprocess.STDOUT, text=True, start_new_session=True

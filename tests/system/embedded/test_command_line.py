@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -10,7 +11,6 @@ import sys
 import urllib.error
 import urllib.parse
 import urllib.request
-from contextlib import suppress
 from http.cookiejar import CookieJar
 from pathlib import Path
 
@@ -18,9 +18,19 @@ import pytest
 
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.paths import cache_dir
-from tests.support.launcher import TIMEOUT_SECONDS, Starter, wait_until
+from tests.support.launcher import TIMEOUT_SECONDS, Starter, server_pids, wait_until
 
-BANNER = re.compile(r"(http://127\.0\.0\.1:(\d+)/)  user: (\S+)  password: (\S+)")
+SLOW_HANDLER = """
+import time
+from pathlib import Path
+from queues import handles
+
+@handles("slow.Work")
+def work(message):
+    Path("started").touch()
+    time.sleep(20)  # Longer than the grace period of the other processes.
+    Path("finished").touch()
+"""
 PRINT_URLS = (
     "import json, os; e = os.environ; print(json.dumps([e['DATABASE_URL'], e['CELERY_BROKER_URL']]), flush=True)"
 )
@@ -30,22 +40,19 @@ def read_output(process: subprocess.Popen[str]) -> str:
     return process.communicate(timeout=TIMEOUT_SECONDS)[0]
 
 
-def server_pids(data: Path) -> list[int]:
-    """Return the pids of the PostgreSQL and Valkey processes."""
-    pids = [int(entry.name) for entry in Path("/proc").glob("[0-9]*")]
-    return [
-        pid for pid in pids if any(processes.runs_in_directory(pid, data / name) for name in ("postgres", "valkey"))
-    ]
-
-
-def wait_for_banner(process: subprocess.Popen[str]) -> re.Match[str]:
+def wait_for_start(process: subprocess.Popen[str], pattern: str = r"Serving (\S+)") -> re.Match[str]:
+    """Read the output up to a line that matches, and search all of it."""
     assert process.stdout is not None
-    output = []
+    output = ""
     for line in process.stdout:
-        output.append(line)
-        if match := BANNER.search(line):
+        output += line
+        if match := re.search(pattern, output):
             return match
-    raise AssertionError("The launcher exited: " + "".join(output))
+    raise AssertionError(f"The launcher exited: {output}")
+
+
+def read_password(data: Path) -> str:
+    return (data / "login").read_text().split()[-1]
 
 
 @pytest.mark.slow
@@ -154,6 +161,10 @@ def test_run_reports_port_in_use(start: Starter) -> None:
         ("DEADLETTERS_DEMO", "maybe"),
         ("DEADLETTERS_BIND", "everywhere"),
         ("DEADLETTERS_POSTGRES_VERSION", "9"),
+        ("DEADLETTERS_THIRD_PARTY_SERVERS", "maybe"),
+        ("DEADLETTERS_LOG_LEVEL", "loud"),
+        ("DEADLETTERS_SETTINGS", "mising"),
+        ("DEADLETTERS_ALERT_URL", "nosuch://service"),
         ("DATABASE_URL", "mysql://h/d"),
         ("CELERY_BROKER_URL", "ftp://h"),
         ("DEADLETTERS_DATA_DIR", "/dev/null/data"),
@@ -190,7 +201,7 @@ def test_run_reports_unreachable_database_without_password(start: Starter) -> No
     output = read_output(process)
 
     assert "DATABASE_URL" in output
-    assert "Traceback" not in output
+    assert output.count("\n") == 1
     assert "secret" not in output
     assert process.returncode == 1
 
@@ -198,9 +209,9 @@ def test_run_reports_unreachable_database_without_password(start: Starter) -> No
 @pytest.mark.slow
 def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path) -> None:
     data = shared_tmp / "data"
-    process = start("run", DEADLETTERS_DEMO="off")
-    url, port, user, password = wait_for_banner(process).groups()
-    assert can_sign_in(url, user, password)
+    process = start("run", DEADLETTERS_LOG_LEVEL="WARNING")
+    url, password = wait_for_start(process)[1], read_password(data)
+    assert can_sign_in(url, "admin", password)
 
     second = start("run")
     output = read_output(second)
@@ -213,12 +224,14 @@ def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path
     os.kill(beat, signal.SIGKILL)
     wait_until(lambda: len(set(processes.find_orphans(data)) - before) == 1, "beat restarts")
 
-    for pid in [process.pid, *processes.find_orphans(data), *server_pids(data)]:
-        with suppress(ProcessLookupError):  # Children exit with their parent.
-            os.kill(pid, signal.SIGKILL)
-    restarted = start("run", DEADLETTERS_PORT=port, DEADLETTERS_DEMO="off")
-    assert wait_for_banner(restarted).groups() == (url, port, user, password)
-    assert can_sign_in(url, user, password)
+    # The web server outlives its launcher, and still holds the port.
+    web = [pid for pid in before - {beat} if b"\0web\0" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+    for pid in web:
+        os.kill(pid, signal.SIGSTOP)
+    process.kill()
+    restarted = start("run", DEADLETTERS_LOG_LEVEL="WARNING")
+    assert wait_for_start(restarted)[1] == url
+    assert can_sign_in(url, "admin", password)
 
     restarted.terminate()
     read_output(restarted)
@@ -226,28 +239,83 @@ def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path
     wait_until(lambda: not [*processes.find_orphans(data), *server_pids(data)], "everything stops")
 
 
+@pytest.mark.parametrize(("migration", "advice"), [("0001_initial", "10e71619"), ("9999_future", "newer version")])
 @pytest.mark.slow
-def test_run_refuses_a_database_older_than_the_baseline(start: Starter) -> None:
+def test_run_refuses_a_database_of_another_version(start: Starter, migration: str, advice: str) -> None:
     def psql(command: str) -> str:
         return read_output(start("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" -c "$0"', command))
 
-    psql("CREATE TABLE django_migrations (id, app, name, applied) AS VALUES (1, 'queues', '0001_initial', now())")
+    names = [migration, "0001_squashed_0003"] if advice == "newer version" else [migration]
+    rows = ", ".join(f"(1, 'queues', '{name}', now())" for name in names)
+    psql(f"CREATE TABLE django_migrations (id, app, name, applied) AS VALUES {rows}")
 
-    process = start("run", DEADLETTERS_DEMO="off")
+    process = start("run")
 
-    assert read_output(process).count("10e71619") == 1
-    assert process.returncode == 1
+    (line,) = read_output(process).splitlines()
+    assert (process.returncode, advice in line) == (1, True)
     assert psql("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == "django_migrations\n"
 
 
 @pytest.mark.slow
-def test_run_names_a_removed_setting_and_starts(start: Starter) -> None:
-    process = start("run", DEADLETTERS_DEMO="off", DEADLETTERS_QUEUES='{"CLAIM_BATCH": 5}')
+def test_run_refuses_a_full_disk(shared_tmp: Path) -> None:
+    script = f'mount -t tmpfs -o size=1m none {shared_tmp} && exec "$@"'
+    on_small_disk = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh"]
+    if not shutil.which("unshare") or subprocess.run([*on_small_disk, "true"], capture_output=True).returncode:
+        pytest.skip("cannot mount a small disk")
+    command = [*on_small_disk, sys.executable, "-m", "deadletters.standalone", "run"]
 
-    assert "CLAIM_BATCH" in next(line for line in process.stdout if not line.startswith("Using "))
-    assert wait_for_banner(process)
+    result = subprocess.run(command, env={**os.environ, "DEADLETTERS_DATA_DIR": shared_tmp}, capture_output=True)
+
+    (line,) = result.stderr.splitlines()
+    assert (result.returncode, b"is full" in line) == (1, True)
+
+
+@pytest.mark.slow
+def test_run_names_a_removed_setting_and_lets_a_handler_finish(start: Starter, shared_tmp: Path, monkeypatch) -> None:
+    (shared_tmp / "slow").mkdir()
+    (shared_tmp / "slow" / "handlers.py").write_text(SLOW_HANDLER)
+    monkeypatch.chdir(shared_tmp)
+    process = start("run", DEADLETTERS_APPS="slow", DEADLETTERS_QUEUES='{"CLAIM_BATCH": 5}')
+    assert "CLAIM_BATCH" in wait_for_start(process).string
+    read_output(start("manage", "shell", "-c", "import queues; queues.send('slow.Work', {})", DEADLETTERS_APPS="slow"))
+    wait_until((shared_tmp / "started").exists, "the handler runs")
+
+    process.terminate()
+
+    read_output(process)
+    assert (process.returncode, (shared_tmp / "finished").exists()) == (0, True)
+
+
+@pytest.mark.slow
+def test_demo_prints_its_password_and_does_not_warn_about_its_spool(start: Starter, monkeypatch) -> None:
+    monkeypatch.delenv("DEADLETTERS_CAPTURE_CELERY", raising=False)
+    process = start("run", DEADLETTERS_DEMO="on")
+
+    assert can_sign_in(*wait_for_start(process, r"(http\S+)  user: (\S+)  password: (\S+)").groups())
+    checks = read_output(start("manage", "check", "--deploy", DEADLETTERS_DEMO="on"))
+    assert ("security.W" in checks, "deadletters.W006" in checks) == (True, False)
     process.terminate()
     read_output(process)
+
+
+@pytest.mark.slow
+def test_restore_fills_only_an_empty_database(start: Starter, shared_tmp: Path) -> None:
+    def finish(*arguments: str, **variables: str) -> tuple[str, int]:
+        process = start(*arguments, **variables)
+        return read_output(process), process.returncode
+
+    psql = ("services", "--", "sh", "-c", 'psql -qAt "$DATABASE_URL" -c "$0"')
+    dump, other = shared_tmp / "dump", {"DEADLETTERS_DATA_DIR": str(shared_tmp / "other")}
+    assert finish("backup", str(dump))[1] == 1  # There is no database yet.
+    finish(*psql, "CREATE TABLE sample AS SELECT 42")
+    assert finish("backup", str(dump)) == ("", 0)
+    assert finish("backup", str(dump), DATABASE_URL="postgresql://127.0.0.1:1/name")[1] == 1
+
+    assert finish("restore", str(dump), **other) == ("", 0)
+    output, code = finish("restore", str(dump), **other)
+
+    assert (code, output.count("\n"), "already exists" in output) == (1, 1, True)
+    assert finish(*psql, "TABLE sample", **other) == ("42\n", 0)
 
 
 def can_sign_in(url: str, user: str, password: str) -> bool:

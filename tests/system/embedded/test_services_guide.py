@@ -221,16 +221,15 @@ def test_two_services_recover_their_own_tasks_despite_an_outage_and_a_killed_wor
         dashboard.start("worker", "--concurrency", "1")
         dashboard.start("beat")
         wheel = build_client_wheel(shared_tmp / "wheel")
-        connect, name_subject = (
-            read_guide_block(name, "services.md") for name in ("Connect the app", "Name a subject")
-        )
+        connect = read_guide_block("Connect the app", "deploy.md")
+        name_subject = read_guide_block("Name a subject", "services.md")
         code = FLASK_SERVICE.format(connect=connect, name_subject=indent(name_subject, "    "))
         billing = Service(stack, shared_tmp / "billing", wheel, "flask", {"service.py": code})
         files = {"service.py": DJANGO_SERVICE.format(connect=connect), "settings.py": DJANGO_SETTINGS}
         shipping = Service(stack, shared_tmp / "shipping", wheel, "django", files)
         dashboard.start_web()
 
-        # The four steps. Shipping has two workers.
+        # Shipping has two workers.
         admin = Visitor(stack, dashboard, create_user("root", is_superuser=True))
         for service in (billing, shipping):
             service.add_to(dashboard, admin)
