@@ -14,11 +14,13 @@ from csp.constants import NONE, SELF
 from deadletters.standalone.config_file import get_sign_in_rules, read_config_file
 from deadletters.standalone.embedded import urls as embedded
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.embedded.paths import data_dir
+from deadletters.standalone.embedded.paths import DataPaths, data_dir
 from deadletters.standalone.environment import (
     database_settings,
     env,
+    get_alert_channels,
     get_apps,
+    get_base_url,
     get_external_broker_url,
     get_external_database_url,
     get_oidc_apps,
@@ -225,8 +227,8 @@ DEADLETTERS: dict[str, Any] = {
     },
     "RETENTION_STORAGE": "archive" if ARCHIVE_DIR else None,
     "ERASURE_KEYS": env.text("DEADLETTERS_ERASURE_KEYS").split(),
-    "ALERT_CHANNELS": dict(pair.partition("=")[::2] for pair in env.text("DEADLETTERS_ALERT_CHANNELS").split()),
-    "BASE_URL": env.text("DEADLETTERS_BASE_URL"),
+    "ALERT_CHANNELS": get_alert_channels(),
+    "BASE_URL": get_base_url(ALLOWED_HOSTS, is_https=HTTPS),
     "METRICS_TOKEN": env.text("DEADLETTERS_METRICS_TOKEN"),
     "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),
     "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),
@@ -245,8 +247,10 @@ if DEMO:
     DEADLETTERS.setdefault("LINKS", [_links])
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
+    # The spool lasts as long as an embedded database, about which the launcher warns.
+    _options = {"warn_if_temporary": DATABASES["default"]["HOST"] != str(DataPaths(data=DATA_DIR).sockets)}
     DEADLETTERS["CONNECTORS"] = {
-        "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector"},
+        "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
         **DEADLETTERS.get("CONNECTORS", {}),
     }
 
