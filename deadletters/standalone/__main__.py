@@ -36,11 +36,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run_subcommand(options: argparse.Namespace) -> int:
     if not all(map(find_spec, EXTRA_MODULES)):
         raise StartupError("This command needs the `standalone` extra. In the repository: pip install '.[standalone]'")
-    from deadletters.standalone import backups, commands, run, with_services
+    if options.command == "run":  # It lives long, so it does not import the web server and the ORM with the others.
+        from deadletters.standalone.run import run
+
+        return run()
+    from deadletters.standalone import backups, commands, with_services
 
     match options.command:
-        case "run":
-            return run.run()
         case "services":
             return with_services.run_with_services(options.argv, is_durable=options.durable)
         case "backup":

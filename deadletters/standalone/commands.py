@@ -1,8 +1,6 @@
 """The processes of a deployment: `deadletters web`, `worker`, `beat`, `migrate` and `manage`."""
 
-import ipaddress
 import os
-import socket
 import sys
 from collections.abc import Sequence
 from importlib import import_module
@@ -16,7 +14,7 @@ from granian.constants import Interfaces
 
 from deadletters.standalone import prepare
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.environment import DEFAULT_PORT, env
+from deadletters.standalone.environment import DEFAULT_PORT, check_port, env, get_bind_address
 from queues.conf import conf
 
 WEB_THREADS = 8
@@ -75,27 +73,6 @@ def manage(arguments: Sequence[str]) -> None:
     """Run a management command. Without DATABASE_URL, it uses the database of a running `deadletters run`."""
     prepare.load_settings()
     execute_from_command_line(["deadletters manage", *arguments])
-
-
-def get_bind_address(option: str | None = None) -> str:
-    """Return the IP address to listen on: `option`, DEADLETTERS_BIND or the loopback address."""
-    address = option or env.text("DEADLETTERS_BIND") or "127.0.0.1"
-    try:
-        return str(ipaddress.ip_address(address))
-    except ValueError:
-        name = "--bind" if option else "DEADLETTERS_BIND"
-        raise StartupError(f"{name}: {address!r} is not an IP address, such as 0.0.0.0 or ::1.") from None
-
-
-def check_port(address: str, port: int) -> None:
-    """Raise StartupError if the port is unavailable. Granian would share it with another server without a warning."""
-    try:
-        socket.create_server((address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET).close()
-    except (OSError, OverflowError) as exc:
-        reason = os.strerror(exc.errno).lower() if isinstance(exc, OSError) and exc.errno else exc
-        raise StartupError(
-            f"Cannot listen on {address} port {port} ({reason}): change DEADLETTERS_PORT or DEADLETTERS_BIND."
-        ) from None
 
 
 def _require(*variables: str) -> None:

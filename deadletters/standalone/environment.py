@@ -1,7 +1,9 @@
 """Read settings from environment variables."""
 
+import ipaddress
 import json
 import os
+import socket
 import sys
 from contextlib import suppress
 from importlib.util import find_spec
@@ -12,9 +14,12 @@ from urllib.parse import urlsplit
 import environ
 from django.core.exceptions import ImproperlyConfigured
 
+from deadletters.standalone.embedded.exceptions import StartupError
+
 TRUE = ("1", "on", "true", "yes")
 FALSE = ("0", "off", "false", "no", "")
 MIN_SECRET_KEY_LENGTH = 50
+ADMIN_USERNAME = "admin"
 DEFAULT_PORT = 8300
 INVALID_ALERT_URL = (
     "DEADLETTERS_ALERT_URL: use an Apprise URL, such as slack://A/B/C or, for a webhook, jsons://host/path."
@@ -107,6 +112,27 @@ def get_secret_key() -> str:
             "`openssl rand -hex 48`."
         )
     return key
+
+
+def get_bind_address(option: str | None = None) -> str:
+    """Return the IP address to listen on: `option`, DEADLETTERS_BIND or the loopback address."""
+    address = option or env.text("DEADLETTERS_BIND") or "127.0.0.1"
+    try:
+        return str(ipaddress.ip_address(address))
+    except ValueError:
+        name = "--bind" if option else "DEADLETTERS_BIND"
+        raise StartupError(f"{name}: {address!r} is not an IP address, such as 0.0.0.0 or ::1.") from None
+
+
+def check_port(address: str, port: int) -> None:
+    """Raise StartupError if the port is unavailable. Granian would share it with another server without a warning."""
+    try:
+        socket.create_server((address, port), family=socket.AF_INET6 if ":" in address else socket.AF_INET).close()
+    except (OSError, OverflowError) as exc:
+        reason = os.strerror(exc.errno).lower() if isinstance(exc, OSError) and exc.errno else exc
+        raise StartupError(
+            f"Cannot listen on {address} port {port} ({reason}): change DEADLETTERS_PORT or DEADLETTERS_BIND."
+        ) from None
 
 
 def get_apps() -> list[str]:

@@ -30,12 +30,11 @@ from deadletters.conf import conf
 from deadletters.standalone.celery import app
 from deadletters.standalone.embedded.exceptions import PATH_ERRNOS, StartupError, path_error
 from deadletters.standalone.embedded.paths import write_private
-from deadletters.standalone.environment import INVALID_ALERT_URL, env, use_settings
+from deadletters.standalone.environment import ADMIN_USERNAME, INVALID_ALERT_URL, env, use_settings
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
 from queues.migrating import guard, reject_newer_database, reject_old_database
 
-ADMIN_USERNAME = "admin"
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
 LOCK_TIMEOUT_SECONDS = 600
 BROKER_TIMEOUT_SECONDS = 10

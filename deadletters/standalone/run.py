@@ -12,7 +12,6 @@ from pathlib import Path
 
 from deadletters.common.disks import is_temporary
 from deadletters.standalone.celery import READY_FILE_ENV
-from deadletters.standalone.commands import check_port, get_bind_address
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, data_dir, ensure_private_dir, make_data_dir
@@ -20,13 +19,15 @@ from deadletters.standalone.embedded.services import create_services, lock_data_
 from deadletters.standalone.embedded.supervisor import CHECK_INTERVAL_SECONDS, Child, Supervisor
 from deadletters.standalone.embedded.urls import secret_key
 from deadletters.standalone.environment import (
+    ADMIN_USERNAME,
     DEFAULT_PORT,
+    check_port,
     env,
+    get_bind_address,
     get_external_broker_url,
     get_external_database_url,
     is_demo_enabled,
 )
-from deadletters.standalone.prepare import ADMIN_USERNAME
 
 MIN_FREE_MEGABYTES = 100
 """Enough to create a database, and for the write-ahead log of a start after a crash."""

@@ -287,6 +287,13 @@ LOGGING = {
         # Celery replaces sys.stderr with an object that logs.
         "console": {"class": "logging.StreamHandler", "formatter": "structlog", "stream": "ext://sys.__stderr__"},
     },
-    "loggers": {"django": {"handlers": []}},  # Django's own handler would repeat each record when DEBUG is on.
+    "loggers": {
+        "django": {"handlers": []},  # Django's own handler would repeat each record when DEBUG is on.
+        # At INFO, each of these logs a line for every tick, which is 50,000 lines on an idle day.
+        **{
+            name: {"level": "WARNING" if LOG_LEVEL == "INFO" else LOG_LEVEL}
+            for name in ("celery.beat", "celery.worker.strategy", "celery.app.trace")
+        },
+    },
     "root": {"handlers": ["console"], "level": LOG_LEVEL},
 }

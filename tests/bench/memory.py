@@ -5,7 +5,6 @@ To compare versions, name the Python of each installation: `python -m tests.benc
 
 import os
 import re
-import socket
 import subprocess
 import sys
 import tempfile
@@ -14,8 +13,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import urlopen
 
+from tests.support.launcher import get_free_port, wait_until
+
 IDLE_SECONDS = 120
-"""Long enough for the start, and for each pool process to run the periodic work and collect its garbage."""
+"""Long enough for each pool process to run the periodic work and collect its garbage."""
 
 
 def list_tree(pid: int) -> Iterator[int]:
@@ -28,8 +29,7 @@ def list_tree(pid: int) -> Iterator[int]:
 
 def measure(python: str) -> float:
     """Print the proportional set size (PSS) of each Python process, and return their sum in megabytes."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        port = server.getsockname()[1]
+    port = get_free_port()
     with tempfile.TemporaryDirectory() as directory:
         Path(directory).chmod(0o755)  # Under root, the embedded servers run as another user.
         variables = {"DATA_DIR": f"{directory}/data", "DEMO": "off", "PORT": str(port)}
@@ -37,14 +37,14 @@ def measure(python: str) -> float:
         command = [python, "-m", "deadletters.standalone", "run"]
         with subprocess.Popen(command, env=environment, cwd=directory, stdout=subprocess.DEVNULL) as launcher:
             try:
+                wait_until(Path(directory, "data/run/worker-ready").exists, "the worker is ready")
                 time.sleep(IDLE_SECONDS)
                 urlopen(f"http://127.0.0.1:{port}/accounts/login/", timeout=30).close()
                 total = 0.0
                 for process in (Path(f"/proc/{pid}") for pid in list_tree(launcher.pid)):
                     if "python" in (process / "exe").resolve().name:
-                        size = (
-                            int(re.findall(r"\nPss:\s+(\d+)", (process / "smaps_rollup").read_text())[0]) * 1024 / 1e6
-                        )
+                        (kibibytes,) = re.findall(r"\nPss:\s+(\d+)", (process / "smaps_rollup").read_text())
+                        size = int(kibibytes) * 1024 / 1e6
                         arguments = (process / "cmdline").read_text().split("\0")
                         print(f"  {size:6.0f} MB  {' '.join(arguments[1:8])}")
                         total += size

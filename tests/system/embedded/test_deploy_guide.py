@@ -134,7 +134,7 @@ def test_first_failure_is_alerted_and_survives_a_kill_and_a_move(machine, shared
     wait_until(lambda: notifications, "the webhook is called")
     assert machine.url in notifications[0]["message"]
     log = machine.log.read_text()
-    assert all(name in log for name in ("granian", "celery.beat", "celery.app.trace", "temporary disk"))
+    assert all(name in log for name in ("granian", "celery.apps.worker", "temporary disk"))
     assert machine.password not in log
     assert {path.name for path in (machine.data / "log").iterdir()} == {"postgres.log", "valkey.log"}
     worker.terminate()
