@@ -65,25 +65,30 @@ BREAKER_SCANS = 3
 BREAKER_SHARE = 0.5
 BREAKER_WINDOW = timedelta(hours=1)
 
-# The runs of one scan have the same `starts_at`. A redelivered message can fail without its token, and is then a new
-# letter with the same digest.
-_RECENT_SCANS_SQL = """
-SELECT starts_at, letters, recent,
-       (SELECT count(*) FROM deadletters_recovery_items i
-         WHERE recent > 0 AND i.run_id = ANY (run_ids)
-           AND (i.state IN ('waiting', 'sent', 'skipped', 'recovered') OR i.state = 'redelivered' AND (
-                SELECT l.origin ->> 'digest' FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id) IN (
-                SELECT n.origin ->> 'digest' FROM wh_dead_letters n
-                 WHERE n.source_table = source AND n.dead_lettered_at > scans.created_at
-                 ORDER BY n.dead_lettered_at LIMIT 10000) IS NOT TRUE))
-  FROM (SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')) AS letters, sum(recent_failure_count) AS recent,
-               array_agg(run_id) AS run_ids, min(sources[1]) AS source, max(created_at) AS created_at
-          FROM deadletters_recovery_runs
-         WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
-           AND (%s::text = ANY (sources)) IS NOT FALSE
-         GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s) scans
- ORDER BY starts_at DESC
+# Whether the redelivered message of item i has failed since scan s. Without its token, it is then a new letter.
+_HAS_RETURNED_SQL = """
+(SELECT l.origin ->> 'digest' FROM wh_dead_letters l WHERE l.dead_letter_id = i.dead_letter_id) IN (
+ SELECT l.origin ->> 'digest' FROM wh_dead_letters l
+  WHERE l.source_table = s.source AND l.dead_lettered_at > s.created_at ORDER BY l.dead_lettered_at LIMIT 10000)
 """
+
+# The fields of `Scan`. The runs of one scan have the same `starts_at`.
+_RECENT_SCANS_SQL = f"""
+WITH scans AS (
+    SELECT starts_at, sum(jsonb_array_length(scope -> 'letters')) AS letters, sum(recent_failure_count) AS recent,
+           array_agg(run_id) AS run_ids, min(sources[1]) AS source, max(created_at) AS created_at
+      FROM deadletters_recovery_runs
+     WHERE kind = 'schedule' AND recent_failure_count IS NOT NULL AND created_at > %s AND starts_at < %s
+       AND (%s::text = ANY (sources)) IS NOT FALSE
+     GROUP BY starts_at ORDER BY starts_at DESC LIMIT %s
+)
+SELECT s.starts_at, s.letters, s.recent,
+       (SELECT count(*) FROM deadletters_recovery_items i
+         WHERE s.recent > 0 AND i.run_id = ANY (s.run_ids)
+           AND (i.state IN ('waiting', 'sent', 'skipped', 'recovered')
+                OR i.state = 'redelivered' AND ({_HAS_RETURNED_SQL}) IS NOT TRUE)) AS healthy
+  FROM scans s ORDER BY s.starts_at DESC
+"""  # noqa: S608 - built from constants
 
 
 @dataclass(frozen=True, kw_only=True)

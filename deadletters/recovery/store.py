@@ -38,17 +38,20 @@ UPDATE deadletters_recovery_items SET is_canary = true
  WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, item_id LIMIT %s))
 """
 
-# The calls of a run that have timed out, or may have been published. Those of other recoveries count for an hour,
-# unless their letter has been closed, or is in this run, whose operator has then acknowledged its warning.
-_UNCONFIRMED_CALLS_SQL = f"""
+# An outcome is unknown after a timeout, or after a refusal whose token shows that the message may have been published.
+# Within a run, such a call stays blocked until the run ends.
+_UNKNOWN_IN_RUN_SQL = """
 SELECT i.call_id FROM deadletters_recovery_items i
  WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL
    AND (i.state = 'timed_out' OR i.reason = 'refused' AND EXISTS (
         SELECT FROM deadletters_recovery_tokens t
          WHERE t.dead_letter_id = i.dead_letter_id AND t.item_id = i.item_id
            AND t.sent_at IS NOT NULL AND t.failed_at IS NULL OFFSET 0))
-UNION ALL
-SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
+"""
+
+# The unknown outcome of any other recovery blocks its call for an hour.
+_UNKNOWN_ELSEWHERE_SQL = f"""
+SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l  -- NULL unless the letter is open.
          WHERE l.dead_letter_id = o.dead_letter_id
            AND (l.recovery_status IN ({RecoveryStatus.PENDING}, {RecoveryStatus.HELD})) IS TRUE)
   FROM deadletters_occurrences o
@@ -56,10 +59,12 @@ SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l
    AND EXISTS (SELECT FROM deadletters_recovery_tokens t
                 WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
                   AND t.sent_at IS NOT NULL AND t.failed_at IS NULL AND t.confirmed_at IS NULL OFFSET 0)
+   -- An operator who has since included the letter in this run has acknowledged its warning.
    AND NOT EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
                     WHERE i.dead_letter_id = o.dead_letter_id AND i.run_id = %s AND r.kind = 'manual'
                       AND r.snapshot_at > o.recovery_ended_at AND i.reason <> 'has_warnings' OFFSET 0)
 """  # noqa: S608 - built from constants
+_UNCONFIRMED_CALLS_SQL = f"{_UNKNOWN_IN_RUN_SQL} UNION ALL {_UNKNOWN_ELSEWHERE_SQL}"
 
 # The items cover a letter that a patch has changed. The letters cover a recovery without a run, or after its timeout.
 _IS_CALL_FREE_SQL = f"""

@@ -88,7 +88,7 @@ def get_boot_id() -> str:
         return ""
 
 
-def may_be_stale(directory: Path) -> bool:
+def is_from_earlier_boot(directory: Path) -> bool:
     """Return True if a journal is from before a restart of the host, which may have lost its latest states."""
     return get_boot_id() not in directory.name
 

@@ -16,7 +16,7 @@ from queues.core.exceptions import PublishUnconfirmed, TimeLimitExceeded
 from queues.core.outcomes import OutcomeKind, RetryLimits
 from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
-from queues.drainer.crash_journal import State, iter_abandoned, may_be_stale, read_entries
+from queues.drainer.crash_journal import State, is_from_earlier_boot, iter_abandoned, read_entries
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Delivery, Result
 from queues.logs import get_logger
@@ -55,7 +55,7 @@ def recover_journal(directory: Path) -> None:
     state_counts = Counter(state for entry in entries for state in entry.states.values())
     for entry in entries:
         lease = entry.lease
-        if lease.queue.source == OUTBOX and may_be_stale(directory):
+        if lease.queue.source == OUTBOX and is_from_earlier_boot(directory):
             rows = lease.get_messages(entry.states)
             if not entry.states or any(row.lane.startswith(CONNECTOR_PREFIX) for row in rows):
                 continue  # A recovery that looks unstarted may have been published. Its lease has to expire.
