@@ -338,7 +338,7 @@ class DeadLetter(models.Model):
         if self.origin is None or self.destination is not None:
             return ""
         if self.is_routable:
-            return gettext("The queue where it failed is unknown. A user who may edit payloads can choose one.")
+            return gettext("Its original queue is unknown. A user who may edit payloads can choose a destination.")
         return str(self.origin["unrecoverable_reason"])
 
     @property

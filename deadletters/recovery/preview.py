@@ -75,7 +75,7 @@ _RISK_LABELS = {
     ),
     "exchange": (gettext_noop("The exchange changes"), DEFAULT_EXCHANGE_NOTICE),
     "rerouted": (
-        gettext_noop("The run's destination replaces their own"),
+        gettext_noop("The run sends letters to another queue"),
         gettext_noop("These letters would otherwise go to:"),
     ),
     "moved": (
