@@ -36,8 +36,8 @@ DEFAULT_EXCHANGE_NOTICE = gettext_noop(
     "publishing to the exchange and routing key of the delivery, that retry is lost."
 )
 UNNAMED_NOTICE = gettext_noop(
-    "Some arguments have no names, for example because a decorator does not use functools.wraps. No worker can check "
-    "them, so make sure that the task still takes them in the same order."
+    "Some arguments have no names, for example because a decorator does not use functools.wraps. They are not masked "
+    "by name, and no worker can check them. Make sure that the task still takes them in the same order."
 )
 
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
