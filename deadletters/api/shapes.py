@@ -50,7 +50,7 @@ LETTER_RISKS = Shape(
     notices=List(Text(), help_text="Risks of recovering the letter now, which need no acknowledgement."),
     new_route=Masked(null=True, help_text="The queue to which the task is now routed, if that has changed."),
     linked_tasks=List(Nested(_LINKED_TASK), lambda letter: (letter.origin or {}).get("linked_tasks", [])),
-    is_unchecked=Boolean(lambda letter: "is_unchecked" in (letter.origin or {}), help_text="Its body is unreadable."),
+    has_unreadable_body=Boolean(lambda letter: "is_unchecked" in (letter.origin or {})),
 )
 LETTER = Shape("Letter", **export_letters.LETTER.fields, **get_triage_shape().fields, **LETTER_RISKS.fields)
 _RISK = Shape(
