@@ -27,7 +27,7 @@ class LoggedErrors:
     Attributes:
         tasks: The most frequent ones. Each has `task` (not masked), `returns` and `last_reported_at`.
         more_tasks: The number of others.
-        opt_in: A line of Python that adds `tasks` to the workers' patterns. Masked.
+        opt_in: An argument for `connect`, or a line for the settings, that adds `tasks` to the patterns. Masked.
     """
 
     tasks: Sequence[Any]
@@ -47,7 +47,7 @@ def find_logged_errors(source: str, *, is_remote: bool) -> LoggedErrors | None:
     names = [*map(mask_text, patterns), *sorted(glob.escape(mask_text(row.task)) for row in listed)]
     value = json.dumps(names, ensure_ascii=False)  # Python would read an escaped surrogate pair as two characters.
     if is_remote:
-        line = f"connect(app, fail_on_logged_error={value})"
+        line = f"fail_on_logged_error={value}"  # A second call of `connect` would replace the first one's options.
     else:
         line = f'DEADLETTERS["CONNECTORS"]["{source}"].setdefault("OPTIONS", {{}})["fail_on_logged_error"] = {value}'
     return LoggedErrors(tasks=listed, more_tasks=len(tasks) - len(listed), opt_in=line)

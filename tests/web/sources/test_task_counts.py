@@ -26,8 +26,8 @@ def list_tasks(page):
     return [get_text(cell) for cell in select(page.get("/sources/"), ".logged-errors td.cell-main")]
 
 
-def run_line(page, **names):
-    exec(select_one(page.get("/sources/"), ".logged-errors [data-copy]").get("data-copy"), names)
+def copy_option(page):
+    return select_one(page.get("/sources/"), ".logged-errors [data-copy]").get("data-copy")
 
 
 def test_each_batch_of_each_worker_counts_once():
@@ -66,9 +66,8 @@ def test_task_is_listed_across_restarts_for_as_long_as_it_is_not_opted_in(page):
 @pytest.mark.parametrize("name", ["auth.reset_password", '"]); 1 / 0 #\\', "send[eu]", "*", "<b>\n📧"])
 def test_line_opts_in_exactly_the_task_and_keeps_the_other_patterns(page, name):
     RemoteWorker().beat(counts_sequence=1, task_counts={name: LOGGED}, fail_on_logged_error=["chat.*"])
-    options = {}
 
-    run_line(page, connect=options.update, app={})
+    options = eval(f"dict({copy_option(page)})")
 
     kept, added = options["fail_on_logged_error"]
     assert (kept, fnmatchcase(name, added), fnmatchcase("other", added)) == ("chat.*", True, False)
@@ -79,7 +78,7 @@ def test_line_for_a_connector_works_in_the_settings(page, settings):
     settings.DEADLETTERS = {"CONNECTORS": {"jobs": connector}}
     add_counts("jobs", {"mail.send": LOGGED})
 
-    run_line(page, DEADLETTERS=settings.DEADLETTERS)
+    exec(copy_option(page), {"DEADLETTERS": settings.DEADLETTERS})
 
     assert connector["OPTIONS"] == {"fail_on_logged_error": ["mail.send"]}
 
