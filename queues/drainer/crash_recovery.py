@@ -55,10 +55,12 @@ def recover_journal(directory: Path) -> None:
     state_counts = Counter(state for entry in entries for state in entry.states.values())
     for entry in entries:
         lease = entry.lease
-        if lease.queue.source == OUTBOX and is_from_earlier_boot(directory):
+        if is_from_earlier_boot(directory):
             rows = lease.get_messages(entry.states)
-            if not entry.states or any(row.lane.startswith(CONNECTOR_PREFIX) for row in rows):
-                continue  # A recovery that looks unstarted may have been published. Its lease has to expire.
+            starts = {entry.states[row.message_id] for row in rows if row.was_started}
+            is_redelivery = any(row.lane.startswith(CONNECTOR_PREFIX) for row in rows)
+            if not entry.states or is_redelivery or starts & {State.IDLE, State.STARTING}:
+                continue  # A message that looks unstarted may have run. Its lease has to expire.
         if not entry.states:
             lease.release_all()
             continue

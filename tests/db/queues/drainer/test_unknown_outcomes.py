@@ -205,3 +205,17 @@ def test_journal_from_before_a_restart_of_the_host_does_not_prove_a_recovery_uns
     drain_inline(OUTBOX)
 
     assert (connector.calls, count_warned()) == ([], 1)
+
+
+def test_journal_from_before_a_restart_of_the_host_does_not_prove_a_handler_uncalled(crash, monkeypatch):
+    calls = []
+    handles("test.N", atomic=False, max_attempts=1)(lambda message: calls.append(message.payload))
+    send("test.N", 1), send("test.N", 2)
+    crash(INBOX, [State.STARTING])
+    monkeypatch.setattr(crash_journal, "get_boot_id", lambda: "restarted")
+
+    drain_inline(INBOX)
+    expire_leases()
+    drain_inline(INBOX)
+
+    assert (calls, count_warned()) == ([2], 1)
