@@ -190,7 +190,13 @@ class Store:
 
 
 def move_manually(
-    source: str, source_id: UUID, *, reason: int | None, error: str, blocks_stream: bool | None
+    source: str,
+    source_id: UUID,
+    *,
+    reason: int | None,
+    error: str,
+    blocks_stream: bool | None,
+    is_outcome_unknown: bool = False,
 ) -> UUID | None:
     """Dead-letter a message at an operator's request, even if a drainer has claimed it.
 
@@ -200,6 +206,7 @@ def move_manually(
         reason: A `FailureReason` value, or None if it is unknown.
         error: The operator's explanation. The message's last stored error is appended.
         blocks_stream: Whether the letter blocks its stream. None uses the source's default.
+        is_outcome_unknown: As in `FailedMessage`.
 
     Returns:
         The letter id, or None if the message has already left the queue.
@@ -208,6 +215,7 @@ def move_manually(
         "dead_letter_id": str(uuid7()),
         "source_id": str(source_id),
         "failure_reason": int(FailureReason.UNKNOWN if reason is None else reason),
+        "source_reason": SourceReason.TASK_INTERRUPTED if is_outcome_unknown else None,
         "error_text": error,
         "cause": str(Cause.OPERATOR),
         "include_stored_error": True,

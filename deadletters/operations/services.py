@@ -17,8 +17,9 @@ from deadletters.models import DeadLetter
 from deadletters.operations.pauses import get_affected_sources
 from deadletters.operations.queries.messages import MODELS, get_handler
 from queues import hooks, wakeups
-from queues.core.dead_letters import CONNECTOR_PREFIX
-from queues.core.registry import AfterDeath
+from queues.core.dead_letters import CONNECTOR_PREFIX, RecoveryAttempt
+from queues.core.outcomes import FailureReason, OutcomeKind
+from queues.core.registry import AfterDeath, Handler
 from queues.core.sources import Queue
 from queues.models import Source, Stream
 from queues.store import controls
@@ -61,11 +62,7 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
     result = controls.stop(source, message_id)
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
-    if (
-        result is StopResult.REVOKED
-        and source == Source.OUTBOX
-        and (before.destination or "").startswith(CONNECTOR_PREFIX)
-    ):
+    if result is StopResult.REVOKED and _is_redelivery(source, before):
         # This rolls back. Without its lease, the message would look unsent.
         raise ValidationError(_("Not stopped: a worker has claimed this recovery, and may have published it."))
     if result is not StopResult.ALREADY:
@@ -78,7 +75,8 @@ def stop(*, source: str, message_id: UUID, user: Any, reason: str = "") -> StopR
 def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUID:
     """Dead-letter a waiting or in-flight message and return the letter's id.
 
-    The letter's error text is `reason`, followed by the message's last error.
+    The letter's error text is `reason`, followed by the message's last error. The letter gets a warning if a non-atomic
+    handler may have started, or a connector's recovery may have been published.
 
     Raises:
         PermissionDenied: The user lacks the triage permission.
@@ -92,11 +90,27 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
     actor, before = _authorize_message(user, permissions.TRIAGE, source, message_id)
     Store().lock([before.dead_letter_id] if before.dead_letter_id else [])
     controls.lock_message_stream(source, message_id)
+    columns = ("stream_id", "cycle", "lease_token", "suspect", "started_at", "failure_reason")
+    row = MODELS[source]._default_manager.select_for_update().values_list(*columns, named=True).get(pk=message_id)
+    handler = _get_handler(source, message_id)
+    has_started = row.started_at is not None or row.failure_reason == FailureReason.LEASE_EXPIRED
+    stream = Stream.objects.filter(queue=source, stream_id=row.stream_id)
+    is_claimed = has_started or row.suspect or row.lease_token or stream.exclude(lease_token=None).exists()
     letter_id = move_manually(
-        source, message_id, reason=before.failure_reason, error=reason, blocks_stream=_blocks_stream(source, message_id)
+        source,
+        message_id,
+        reason=before.failure_reason,
+        error=reason,
+        blocks_stream=handler.after_death is AfterDeath.HOLD if handler else None,
+        is_outcome_unknown=has_started and source != Source.OUTBOX and not (handler and handler.atomic),
     )
     if letter_id is None:
         raise ObjectDoesNotExist(str(message_id))
+    if is_claimed and _is_redelivery(source, before):
+        outcome = OutcomeKind.UNCONFIRMED
+        Store().settle(
+            [RecoveryAttempt(dead_letter_id=letter_id, source=source, cycle=row.cycle, outcome=outcome, due_in=None)]
+        )
     wakeups.wake(source)
     hooks.wake()
     _audit(actor, "dead_letter", source, message_id, before, {}, reason, dead_letter_id=letter_id)
@@ -139,14 +153,16 @@ def _authorize_message(user: Any, permission: str, source: str, message_id: UUID
     return authorize(user, permission, sources=sources), message
 
 
-def _blocks_stream(source: str, message_id: UUID) -> bool | None:
-    """Return True if dead-lettering the message must block its stream, or None to use the source's default."""
+def _is_redelivery(source: str, message: Any) -> bool:
+    return source == Source.OUTBOX and (message.destination or "").startswith(CONNECTOR_PREFIX)
+
+
+def _get_handler(source: str, message_id: UUID) -> Handler | None:
     if source == Source.OUTBOX:
         return None
     column = "message_type" if source == Source.INBOX else "perspective_name"
     name = MODELS[source]._default_manager.filter(pk=message_id).values_list(column, flat=True).first()
-    handler = get_handler(source, str(name))
-    return None if handler is None else handler.after_death is AfterDeath.HOLD
+    return get_handler(source, str(name))
 
 
 def _audit(

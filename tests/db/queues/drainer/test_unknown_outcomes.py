@@ -219,3 +219,38 @@ def test_journal_from_before_a_restart_of_the_host_does_not_prove_a_handler_unca
     drain_inline(INBOX)
 
     assert (calls, count_warned()) == ([2], 1)
+
+
+@pytest.mark.parametrize("stream_id", [None, uuid4()], ids=["unordered", "stream"])
+@pytest.mark.parametrize("claim", ["none", "active", "expired"])
+def test_dead_lettering_a_claimed_recovery_gives_a_warning(connector, operator, stream_id, claim):
+    letter = connector.add()
+    DeadLetter.objects.update(stream_id=stream_id)
+    recover(letter.pk, actor="olga")
+    message = {"source": OUTBOX, "message_id": OutboxMessage.objects.get().pk, "user": operator}
+    if claim != "none":
+        claim_messages(Queue(OUTBOX))
+    if claim == "expired":
+        expire_leases()
+        services.stop(**message)
+        drain_inline(OUTBOX)
+
+    services.dead_letter(**message, reason="Stuck")
+
+    assert count_warned() == (claim != "none")
+
+
+@pytest.mark.parametrize("moment", ["claimed", "started", "stopped"])
+def test_dead_lettering_a_started_handler_gives_a_warning(operator, moment):
+    handles("test.N", atomic=False, max_attempts=1)(print)
+    send("test.N", 1)
+    (row,), lease = claim_messages(Queue(INBOX))
+    message = {"source": INBOX, "message_id": row.message_id, "user": operator}
+    if moment != "claimed":
+        lease.record_start(row.message_id, runs_once=True)
+    if moment == "stopped":
+        services.stop(**message)
+
+    services.dead_letter(**message, reason="Stuck")
+
+    assert count_warned() == (moment != "claimed")
