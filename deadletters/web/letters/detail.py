@@ -201,6 +201,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
         "shows_destination": letter.is_routable and ACTIONS["recover"].applies_to(letter),
+        "unnamed_notice": _(destinations.UNNAMED_NOTICE),
         **queries.get_notices(letter),
     }
     if (filters := _get_list_filter(request)) is not None:
