@@ -4,6 +4,7 @@ import django
 from celery.signals import beat_init
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
@@ -21,7 +22,7 @@ class QueuesConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from queues import bootstrap, checks, definitions, fixtures, migrating, schedule, sql, tasks  # noqa: F401
+        from queues import bootstrap, checks, db, definitions, fixtures, migrating, schedule, sql, tasks  # noqa: F401
         from queues.conf import conf
 
         conf()  # Invalid settings fail at start-up rather than at the first message.
@@ -31,6 +32,7 @@ class QueuesConfig(AppConfig):
 
             task_backend.discover()
         definitions.register(self.label, sql.render_definitions)
+        connection_created.connect(db.on_connection_created)
         pre_migrate.connect(migrating.before_migrate, sender=self)
         post_migrate.connect(bootstrap.after_migrate, sender=self)
         beat_init.connect(schedule.add_to_beat)

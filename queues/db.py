@@ -3,12 +3,20 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 from uuid import UUID
+from weakref import WeakSet
 
 from django.db import DEFAULT_DB_ALIAS, connection, connections
 
-CONNECT_TIMEOUT_SECONDS = 10
+from deadletters.common.connections import KEEPALIVES, get_database_options
 
 Params = Sequence[Any] | Mapping[str, Any] | None
+
+_SET_KEEPALIVES = """
+SELECT set_config(name, value, false)
+  FROM unnest(%s::text[], %s::text[]) AS wanted (name, value) JOIN pg_settings USING (name)
+ WHERE source NOT IN ('database', 'user', 'database user', 'client', 'session')
+"""
+_prepared_sessions: WeakSet[Any] = WeakSet()
 
 
 def execute(sql: str, params: Params = None) -> int:
@@ -50,12 +58,44 @@ def uuid_array(ids: Iterable[UUID]) -> str:
     return "{" + ",".join(value.hex for value in ids) + "}"
 
 
+def create_connection() -> Any:
+    """Return a new, unopened connection to the default database, with the limits that its OPTIONS do not set."""
+    created = connections.create_connection(DEFAULT_DB_ALIAS).copy()
+    created.settings_dict["OPTIONS"].update(get_missing_options(created.settings_dict))
+    return created
+
+
+def get_missing_options(database: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the default limits that an entry of DATABASES does not set."""
+    defaults = get_database_options(str(database["HOST"] or database["OPTIONS"].get("host", "")))
+    return {name: value for name, value in defaults.items() if name not in database["OPTIONS"]}
+
+
 def use_unpooled_connection() -> Any:
     """Replace the current thread's default connection with a new, unopened one, and return it.
 
     It never waits for the pool, and once it is closed, a forked process has nothing to inherit.
     """
-    unpooled = connections[DEFAULT_DB_ALIAS] = connections.create_connection(DEFAULT_DB_ALIAS).copy()
+    unpooled = connections[DEFAULT_DB_ALIAS] = create_connection()
     unpooled.settings_dict["OPTIONS"].pop("pool", None)
-    unpooled.settings_dict["OPTIONS"].setdefault("connect_timeout", CONNECT_TIMEOUT_SECONDS)
     return unpooled
+
+
+def set_server_keepalives(session: Any, options: Mapping[str, Any]) -> None:
+    """Give the server's end of a psycopg connection the keepalives in `options`, so that a vanished client's locks end.
+
+    Values that were set for the database, the role or the session are kept. Startup options would save this query, but
+    PgBouncer refuses them.
+    """
+    values = {"tcp_" + name.removeprefix("tcp_"): str(options[name]) for name in KEEPALIVES if name in options}
+    if values and str(options.get("keepalives")) != "0" and not session.info.host.startswith("/"):
+        session.execute(_SET_KEEPALIVES, [list(values), list(values.values())])
+        session.commit()
+
+
+def on_connection_created(connection: Any, **_: Any) -> None:
+    """Prepare each session once. Django also sends this signal whenever it takes a connection from its pool."""
+    is_ours = connection.alias == DEFAULT_DB_ALIAS and connection.vendor == "postgresql"
+    if is_ours and connection.connection not in _prepared_sessions:
+        set_server_keepalives(connection.connection, connection.settings_dict["OPTIONS"])
+        _prepared_sessions.add(connection.connection)

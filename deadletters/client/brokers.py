@@ -5,9 +5,10 @@ from functools import cache
 from celery import Celery
 from kombu.connection import Connection
 
+from deadletters.common.connections import get_broker_timeouts
+
 _PREFIX_OPTIONS = ("region", "master_name", "global_keyprefix", "queue_name_prefix")
 """Transport options that separate the queues of apps with the same broker URL."""
-_TIMEOUT_OPTIONS = ("read_timeout", "write_timeout", "socket_timeout", "socket_connect_timeout")  # AMQP, then Redis.
 
 
 @cache
@@ -23,7 +24,8 @@ def get_broker_addresses(app: Celery) -> list[str]:
 
 def connect_for_recovery(app: Celery, timeout: float) -> Connection:
     """Return an unopened connection with the app's TLS settings, key prefix and priority steps."""
-    options = {"confirm_publish": True, **dict.fromkeys(_TIMEOUT_OPTIONS, timeout)}
+    timeouts = get_broker_timeouts(timeout)
+    options = {"confirm_publish": True, **timeouts["amqp"], **timeouts["redis"]}
     connection: Connection = app.connection_for_write(connect_timeout=timeout, transport_options=options)
     return connection
 

@@ -11,11 +11,12 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import dict_row
 from psycopg.sql import Identifier
 
+from deadletters.common.connections import get_database_options
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ConnectorError, ImportedMessage, Redelivery
-from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
+from queues.db import set_server_keepalives
 
 BATCH_SIZE = 200
 STATEMENT_TIMEOUT = "30s"
@@ -153,8 +154,11 @@ class WhizbangConnector(Connector):
             raise Terminal(f"Whizbang's database refused the recovery: {error}") from error
 
     def _connect(self) -> psycopg.Connection[Any]:
-        timeout = max(round(conf().transport_timeout_seconds), 2)
-        return psycopg.connect(self.url, connect_timeout=timeout, row_factory=dict_row, prepare_threshold=None)
+        options: dict[str, Any] = conninfo_to_dict(self.url)
+        options = get_database_options(options.get("host", "")) | options
+        connection = psycopg.connect(**options, row_factory=dict_row, prepare_threshold=None)
+        set_server_keepalives(connection, options)
+        return connection
 
     def _prepare_transaction(self, connection: psycopg.Connection[Any]) -> None:
         """Apply settings to the current transaction only, which also works behind PgBouncer."""

@@ -2,7 +2,9 @@
 
 import math
 import time
+from typing import Any
 
+from django.db import InterfaceError, OperationalError
 from django_celery_beat.schedulers import DatabaseScheduler
 
 CHECK_SECONDS = 4
@@ -17,5 +19,15 @@ class Scheduler(DatabaseScheduler):  # type: ignore[misc]  # beat is untyped
     def schedule_changed(self) -> bool:
         if time.monotonic() < self.checked_at + CHECK_SECONDS:
             return False
-        self.checked_at = time.monotonic()
-        return bool(super().schedule_changed())
+        has_changed = bool(super().schedule_changed())
+        self.checked_at = time.monotonic()  # A silent database can make the check last longer than the interval.
+        return has_changed
+
+    def all_as_schedule(self) -> dict[str, Any]:
+        """Keep the entries while the database is unavailable. Beat reloads them every five minutes, and would exit."""
+        try:
+            self.entries: dict[str, Any] = super().all_as_schedule()
+        except (InterfaceError, OperationalError):
+            if not hasattr(self, "entries"):
+                raise
+        return self.entries

@@ -11,6 +11,8 @@ from urllib.parse import urlsplit
 import environ
 from django.core.exceptions import ImproperlyConfigured
 
+from deadletters.common.connections import get_database_options
+
 TRUE = ("1", "on", "true", "yes")
 FALSE = ("0", "off", "false", "no", "")
 MIN_SECRET_KEY_LENGTH = 50
@@ -154,12 +156,12 @@ def database_settings(url: str) -> dict[str, Any]:
         config: dict[str, Any] = env.db_url_config(url)
     except (ImproperlyConfigured, ValueError) as exc:
         raise SystemExit(f"DATABASE_URL: invalid URL ({type(exc).__name__}).") from None
-    options = config.setdefault("OPTIONS", {})
+    options = config.get("OPTIONS", {})
     config["HOST"] = options.pop("host", config["HOST"])  # Only `?host=` preserves the case of a socket path.
     if not config["NAME"]:
         raise SystemExit("DATABASE_URL: the database name is missing.")
-    options.setdefault("connect_timeout", 10)
     return config | {
+        "OPTIONS": get_database_options(config["HOST"]) | options,
         "CONN_HEALTH_CHECKS": True,
         "CONN_MAX_AGE": config.get("CONN_MAX_AGE", 60),
         "DISABLE_SERVER_SIDE_CURSORS": True,  # They do not work with PgBouncer's transaction pooling.

@@ -11,6 +11,7 @@ from typing import Any
 import structlog
 from csp.constants import NONE, SELF
 
+from deadletters.common import connections
 from deadletters.standalone.config_file import get_sign_in_rules, read_config_file
 from deadletters.standalone.embedded import urls as embedded
 from deadletters.standalone.embedded.exceptions import StartupError
@@ -117,20 +118,26 @@ CELERY_BROKER_CONNECTION_RETRY_ON_STARTUP = True
 CELERY_BROKER_CONNECTION_MAX_RETRIES = None
 CELERY_BEAT_SCHEDULER = "deadletters.standalone.beat:Scheduler"
 CELERY_TIMEZONE = "UTC"
-if CELERY_BROKER_URL.startswith(("redis", "sentinel")):
-    CELERY_BROKER_TRANSPORT_OPTIONS = {
-        "visibility_timeout": CELERY_TASK_TIME_LIMIT + 10,
-        "unacked_restore_interval": 10,
-        "unacked_restore_throttle": 1,
-        "socket_timeout": 30,
-        "socket_connect_timeout": 5,
-        "socket_keepalive": True,
-        # Fail fast if the broker is unreachable. Periodic polling finds messages whose wake-up was lost.
-        "max_retries": 1,
-        "interval_start": 0,
-        "interval_step": 0.1,
-        "interval_max": 0.2,
-    }
+CELERY_BROKER_HEARTBEAT = connections.HEARTBEAT_SECONDS
+_redis_options = {
+    **connections.get_broker_timeouts()["redis"],
+    "socket_keepalive": True,
+    "socket_keepalive_options": connections.get_socket_keepalives(),  # No timeout applies to a worker's wait for tasks.
+    "health_check_interval": connections.BROKER_TIMEOUT_SECONDS,
+    "visibility_timeout": CELERY_TASK_TIME_LIMIT + 10,
+    "unacked_restore_interval": 10,
+    "unacked_restore_throttle": 1,
+}
+_amqp_options = {**connections.get_broker_timeouts()["amqp"], "socket_settings": connections.get_socket_keepalives()}
+CELERY_BROKER_TRANSPORT_OPTIONS = {
+    **(_redis_options if CELERY_BROKER_URL.startswith(("redis", "sentinel")) else _amqp_options),
+    # Fail fast if the broker is unreachable. Periodic polling finds messages whose wake-up was lost.
+    "max_retries": 1,
+    "interval_start": 0,
+    "interval_step": 0.1,
+    "interval_max": 0.2,
+    **env.json_object("CELERY_BROKER_TRANSPORT_OPTIONS"),
+}
 
 AUTH_PASSWORD_VALIDATORS = [
     {"NAME": f"django.contrib.auth.password_validation.{name}"}

@@ -14,7 +14,7 @@ from deadletters.common.introspect import safe_isinstance
 from queues.conf import conf
 from queues.core.exceptions import TransactionMisuse
 from queues.core.outcomes import Terminal
-from queues.db import fetch_value, use_unpooled_connection
+from queues.db import create_connection, fetch_value, use_unpooled_connection
 
 _BUILD_RESET_SQL = """
 SELECT format('RESET ALL; SET role = %L', current_setting('role'))
@@ -54,7 +54,7 @@ def create_pooled_connection() -> Any:
     Pooled connections share Django's connection pool. If the project configures that pool, its options apply.
     Otherwise the pool holds MAX_CONNECTIONS connections, less one for the drain loop.
     """
-    connection = connections.create_connection(DEFAULT_DB_ALIAS).copy()
+    connection = create_connection()
     options = connection.settings_dict["OPTIONS"]
     if not options.get("pool"):
         connection.settings_dict.update(CONN_MAX_AGE=0, CONN_HEALTH_CHECKS=True)

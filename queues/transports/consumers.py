@@ -13,6 +13,7 @@ from kombu.entity import Exchange, Queue
 from kombu.messaging import Consumer as KombuConsumer
 from redis.exceptions import AuthenticationError, NoPermissionError
 
+from deadletters.common.connections import HEARTBEAT_SECONDS
 from deadletters.common.publisher import disconnect, is_declared, open_channel
 from queues.conf import conf
 from queues.core import tuning
@@ -20,7 +21,6 @@ from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotRead
 from queues.transports.incoming import IncomingMessage
 from queues.transports.kombu import create_connection
 
-HEARTBEAT_SECONDS = 30
 BATCH_GAP_SECONDS = 0.02
 """A batch ends when no further message arrives within this time."""
 

@@ -11,6 +11,7 @@ from celery import current_app
 from kombu.connection import Connection
 from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange
 
+from deadletters.common.connections import get_broker_timeouts
 from deadletters.common.publisher import Publisher
 from queues.conf import conf
 from queues.transports import cloudevents
@@ -82,15 +83,8 @@ def create_connection(url: str, *, heartbeat_seconds: int = 0, timeout: float | 
     """Return an unopened connection whose operations time out, by default after TRANSPORT_TIMEOUT_SECONDS."""
     timeout = timeout or conf().transport_timeout_seconds
     connection = Connection(url, connect_timeout=timeout, heartbeat=heartbeat_seconds)
-    if connection.transport.driver_type == "amqp":
-        connection.transport_options = {"confirm_publish": True, "read_timeout": timeout, "write_timeout": timeout}
-    elif connection.transport.driver_type == "redis":
-        connection.transport_options = {
-            "socket_timeout": timeout,
-            "socket_connect_timeout": timeout,
-            "socket_keepalive": True,
-            "retry_on_timeout": False,
-        }
+    timeouts = get_broker_timeouts(timeout).get(connection.transport.driver_type, {})
+    connection.transport_options = {"confirm_publish": True, "socket_keepalive": True, **timeouts}
     return connection
 
 
