@@ -136,7 +136,7 @@ CELERY_BROKER_TRANSPORT_OPTIONS = {
     "interval_start": 0,
     "interval_step": 0.1,
     "interval_max": 0.2,
-    **env.json_object("CELERY_BROKER_TRANSPORT_OPTIONS"),
+    **env.json_object("DEADLETTERS_BROKER_OPTIONS"),
 }
 
 AUTH_PASSWORD_VALIDATORS = [
