@@ -1,5 +1,6 @@
 """Django system checks for the queues."""
 
+import os
 import socket
 from collections.abc import Sequence
 from typing import Any
@@ -16,7 +17,9 @@ from django.db.models import Model
 from kombu.serialization import registry
 from psycopg import IsolationLevel
 
+from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeouts
 from queues.conf import REMOVED_SETTINGS, UNVERSIONED, conf, dead_letter_store
+from queues.db import get_missing_options
 from queues.definitions import get_app_labels
 from queues.migrating import describe_drift, reject_old_database
 from queues.routers import APP_LABELS
@@ -97,6 +100,32 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
         hint = 'Remove "server_side_binding" from the OPTIONS of the default database.'
         messages.append(checks.Warning(message, hint=hint, id="queues.W004"))
     return messages
+
+
+@register(deploy=True)
+def check_database_limits(**_: Any) -> list[CheckMessage]:
+    """Check that the project's own connections would notice a silent database. A Unix socket cannot fall silent."""
+    database, options = connection.settings_dict, connection.settings_dict["OPTIONS"]
+    host = database["HOST"] or options.get("host") or options.get("service") or os.environ.get("PGHOST") or "/"
+    if connection.vendor != "postgresql" or str(host).startswith("/") or not (missing := get_missing_options(database)):
+        return []
+    message = "If a machine vanishes, connections to the default database can hang, and keep their locks, for hours."
+    return [checks.Warning(message, hint=f'Add {missing} to DATABASES["default"]["OPTIONS"].', id="queues.W013")]
+
+
+@register(deploy=True)
+def check_broker_limits(**_: Any) -> list[CheckMessage]:
+    """Check that Celery's connections would notice a silent broker."""
+    celery = current_app.conf
+    scheme = str(celery.broker_write_url or celery.broker_url).partition("://")[0]
+    driver = "amqp" if "amqp" in scheme else "redis" if scheme.endswith(("redis", "rediss", "sentinel")) else ""
+    defaults = get_broker_timeouts().get(driver, {})
+    missing = {name: value for name, value in defaults.items() if name not in celery.broker_transport_options}
+    hints = [f"Add {missing} to CELERY_BROKER_TRANSPORT_OPTIONS."] if missing else []
+    if driver == "amqp" and not 0 < (celery.broker_heartbeat or 0) <= 30:  # Two missed heartbeats take a minute.
+        hints.append(f"Set CELERY_BROKER_HEARTBEAT = {HEARTBEAT_SECONDS}.")
+    message = "If the broker vanishes, Celery's workers and beat can wait for it for many minutes."
+    return [checks.Warning(message, hint=" ".join(hints), id="queues.W014")] if hints else []
 
 
 def _is_misrouted(model: type[Model]) -> bool:

@@ -110,7 +110,7 @@ def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False)
     This is meant for tests: it works inside a transaction, but it neither renews leases nor interrupts sync handlers.
     """
     _prepare(sources)
-    heartbeat.beat()
+    heartbeat.beat(sources)
     session = Session(build_reset_sql(), pooled=False)
     with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
         state = Drain(sources, directory, should_stop)
@@ -143,6 +143,7 @@ class Drain:
     """The lanes and claims of one drain, and the database operations on them."""
 
     def __init__(self, sources: Sequence[str], journal_directory: Path, should_stop: Callable[[], bool]) -> None:
+        self.sources = sources
         self.queues = [queue for source in sources for queue in dispatch.get_queues(source)]
         self.journal_directory = journal_directory
         self.should_stop = should_stop
@@ -324,7 +325,7 @@ class ThreadedDrain(Drain):
 
         if self.error:
             raise self.error
-        heartbeat.beat()
+        heartbeat.beat(self.sources)
         if self.report.messages:
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
             log.info("drained", **{str(kind): count for kind, count in self.report.counts.items()})
@@ -509,4 +510,4 @@ class ThreadedDrain(Drain):
             if longest and longest.started_at and (seconds := time.time() - longest.started_at) > 1:
                 row = longest.row
                 message = RunningMessage(row.message_id, row.message_type, row.attempts + 1, seconds)
-            heartbeat.beat(draining=oldest.lease.queue.source, running=message)
+            heartbeat.beat(self.sources, draining=oldest.lease.queue.source, running=message)

@@ -1,4 +1,4 @@
-"""A temporary PgBouncer in transaction mode, in front of the test server."""
+"""A temporary PgBouncer, by default in transaction mode and in front of the test server."""
 
 import os
 import shutil
@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from django.conf import settings
@@ -23,7 +24,7 @@ listen_addr = 127.0.0.1
 listen_port = {listen_port}
 unix_socket_dir =
 auth_type = any
-pool_mode = transaction
+pool_mode = {pool_mode}
 default_pool_size = 10
 log_connections = 0
 log_disconnections = 0
@@ -34,15 +35,16 @@ min_pool_size = 4
 
 
 @contextmanager
-def run_pgbouncer() -> Iterator[int]:
+def run_pgbouncer(database: dict[str, Any] | None = None, pool_mode: str = "transaction") -> Iterator[int]:
     """Yield the port on 127.0.0.1. It accepts any user name. Skips the test if PgBouncer is missing, except in CI."""
     program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
     if program is None:
         assert "CI" not in os.environ, "CI requires pgbouncer"
         pytest.skip("pgbouncer is not installed")
-    database, port = settings.DATABASES["default"], get_free_port()
+    database, port = database or settings.DATABASES["default"], get_free_port()
     with tempfile.NamedTemporaryFile("w", suffix=".ini") as config:
-        config.write(CONFIG.format_map(database | {"PORT": database["PORT"] or 5432, "listen_port": port}))
+        values = {"PORT": database["PORT"] or 5432, "listen_port": port, "pool_mode": pool_mode}
+        config.write(CONFIG.format_map(database | values))
         config.flush()
         command = [program, config.name]
         if os.geteuid() == 0:  # PgBouncer refuses to run as root, and needs access to the server's socket.

@@ -1,9 +1,11 @@
 """System checks explain the settings that a host project gets wrong."""
 
 import socket
+from ast import literal_eval
 from types import ModuleType
 
 import pytest
+from celery import Celery
 from django.apps import apps
 from django.conf.urls.i18n import i18n_patterns
 from django.contrib import admin
@@ -178,6 +180,40 @@ def test_action_finds_its_page_under_a_script_prefix(route, rf):
 
     with override_script_prefix("/shop/"):
         assert get_parent_page(rf.get("/ops/groups/triage", SCRIPT_NAME="/shop")) == "/shop/ops/groups/"
+
+
+@pytest.mark.parametrize("host", ["db.example", "one.example,two.example"])
+def test_deploy_check_lists_the_missing_database_options(monkeypatch, host):
+    options = {"keepalives_idle": 600}
+    monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
+    monkeypatch.setitem(connection.settings_dict, "HOST", "/run/postgresql")
+    assert "queues.W013" not in get_check_ids(include_deployment_checks=True)
+
+    monkeypatch.setitem(connection.settings_dict, "HOST", host)
+    options.update(read_hint("queues.W013"))
+
+    assert (options["keepalives_idle"], "target_session_attrs" in options) == (600, "," in host)
+    assert "queues.W013" not in get_check_ids(include_deployment_checks=True)
+
+
+@pytest.mark.parametrize(("scheme", "option"), [("rediss", "socket_timeout"), ("pyamqp", "read_timeout")])
+def test_deploy_check_lists_the_missing_broker_options(monkeypatch, scheme, option):
+    celery = Celery(set_as_current=False, fixups=[])
+    monkeypatch.setattr("queues.checks.current_app", celery)
+    monkeypatch.setenv("CELERY_BROKER_URL", f"{scheme}://broker.example")
+
+    celery.conf.broker_transport_options = read_hint("queues.W014")
+
+    assert option in celery.conf.broker_transport_options
+    assert ("queues.W014" in get_check_ids(include_deployment_checks=True)) == (scheme == "pyamqp")
+    celery.conf.broker_heartbeat = 20
+    assert "queues.W014" not in get_check_ids(include_deployment_checks=True)
+
+
+def read_hint(check_id):
+    """Return the dictionary that a deployment check says to add."""
+    (hint,) = [message.hint for message in run_checks(include_deployment_checks=True) if message.id == check_id]
+    return literal_eval(hint[hint.index("{") : hint.index("}") + 1])
 
 
 def test_deploy_check_reports_uncollected_static_files(settings, tmp_path):

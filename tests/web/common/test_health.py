@@ -1,6 +1,8 @@
 """Every page reports overdue periodic work with its likely cause, and no page does so while the work is on time."""
 
 from datetime import timedelta
+from unittest.mock import Mock
+from uuid import uuid4
 
 import pytest
 from django.core.management import call_command
@@ -12,15 +14,20 @@ from django_celery_beat.models import CrontabSchedule, IntervalSchedule, Periodi
 
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.groups import refingerprint
+from deadletters.models import RecoveryRun
+from deadletters.recovery import dispatcher, services
 from deadletters.reports import health
-from queues import periodic, schedule
-from queues.models import DueWork
+from queues import handles, heartbeat, periodic, schedule, tasks
+from queues.drainer import drain_inline
+from queues.models import DueWork, ServiceInstance
 from tests.support.access_table import ACCESS_RULES
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX, get_text, select
+from tests.support.locking import open_connection
 from tests.support.overview import get_section
-from tests.support.queued import create_worker
+from tests.support.queued import create_message, create_pause, create_worker, from_now
+from tests.support.runs import start_run
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -75,16 +82,110 @@ def test_cron_raises_no_alarm_until_it_stops(page, settings):
     assert (get_causes(page), get_overdue_metrics(page)) == ([], set())
 
     pass_time(LATE)
-    assert (get_causes(page), get_overdue_metrics(page)) == (["no_cron"], set(health.Activity))
+    assert (get_causes(page), get_overdue_metrics(page)) == (["no_cron"], set(health.Activity) - {"delivery"})
 
 
-def test_healthy_page_reads_only_the_due_times_and_the_schedule():
+def test_healthy_page_makes_few_queries():
     run_scheduled()
 
     with CaptureQueriesContext(connection) as queries:
         assert not health.Health().problems
 
-    assert len(queries) == 2
+    assert len(queries) == 4
+
+
+def age_runs():
+    fields = ("created_at", "confirmed_at", "starts_at", "dispatched_at", "failing_since")
+    RecoveryRun.objects.update(**{field: F(field) - LATE for field in fields})
+
+
+@pytest.fixture
+def old_run():
+    """A started run whose last step was long ago, and a user who may control it."""
+    user = create_user("rita", is_superuser=True)
+    run_scheduled()
+    create_letter(message_type="test.N")
+    run_id = start_run(user)
+    age_runs()
+    return {"user": user, "run_id": run_id}
+
+
+@pytest.mark.django_db(transaction=True)
+def test_run_that_another_session_has_locked_is_overdue(page, old_run):
+    with open_connection() as vanished:
+        vanished.execute("SELECT FROM deadletters_recovery_runs FOR UPDATE")
+        dispatcher.dispatch_runs(5)
+
+        assert (get_causes(page), get_overdue_metrics(page)) == (["stalled_run"], {"recovery"})
+        assert select(page.get("/runs/"), f"#overdue a[href*='{old_run['run_id']}']")
+
+    dispatcher.dispatch_runs(5)
+    assert not get_causes(page)
+
+
+def test_run_whose_steps_keep_failing_is_overdue(page, old_run):
+    RecoveryRun.objects.update(dispatched_at=Now(), failing_since=Now() - LATE)
+
+    assert get_causes(page) == ["stalled_run"]
+
+
+def test_run_is_not_overdue_during_a_pause_or_just_after_it(page, old_run):
+    services.pause(**old_run)
+    age_runs()
+    assert not get_causes(page)
+
+    services.resume(**old_run)
+    assert not get_causes(page)
+
+
+@pytest.fixture
+def old_message():
+    """A message that has waited long, while the periodic work is on time."""
+    run_scheduled()
+    handles("test.N")(lambda message: None)
+    create_message(message_type="test.N", scheduled_for=from_now(minutes=-5))
+
+
+@pytest.mark.parametrize(
+    ("worker", "causes"),
+    [
+        ({}, ["no_worker"]),
+        ({"celery_queues": ["inbox"], "has_broker": False}, ["no_broker"]),
+        ({"celery_queues": ["inbox"], "is_busy": True}, ["busy"]),
+        ({"celery_queues": ["inbox"]}, []),
+    ],
+)
+def test_delivery_is_overdue_unless_a_worker_can_start(page, old_message, worker, causes):
+    create_worker(metadata=WORKER | worker)
+    heartbeat.beat(["wh_outbox"])
+
+    assert (get_causes(page), get_overdue_metrics(page)) == (causes, {"delivery"} if causes else set())
+
+
+def test_backlog_is_overdue_only_after_its_drainer_has_stopped(page, old_message):
+    drain_inline("wh_inbox", should_stop=lambda: True)
+    assert not get_causes(page)
+
+    ServiceInstance.objects.update(last_heartbeat_at=Now() - LATE)
+    assert get_causes(page) == ["no_worker"]
+
+
+def test_paused_messages_are_not_overdue(page, old_message):
+    create_pause("test.N")
+    create_message(message_type="test.Other", stream_id=uuid4())
+
+    assert not get_causes(page)
+
+
+def test_drains_that_keep_failing_are_reported_with_their_error(page, old_message, monkeypatch):
+    monkeypatch.setattr(tasks, "drain", Mock(side_effect=OSError("No space left")))
+    create_worker(metadata=WORKER | {"celery_queues": ["inbox"]})
+
+    with pytest.raises(OSError, match="No space"):
+        tasks.drain_source("wh_inbox")
+
+    assert get_causes(page) == ["failing"]
+    assert "No space left" in get_text(page.get("/runs/"), "#overdue")
 
 
 def test_activities_name_existing_work():
