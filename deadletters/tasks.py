@@ -33,6 +33,7 @@ from deadletters.models import (
 from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
+from deadletters.reports import progress
 from deadletters.subjects import scan
 from queues import periodic, polling, schedule, wakeups
 from queues.conf import conf
@@ -71,6 +72,7 @@ def list_work() -> list[periodic.Work]:
         Work(name="check builds", function=builds.check, is_needed=_has_new_workers),
         Work(name="dispatch runs", function=advance_runs, is_needed=_has_due_runs, only_if_needed=True),
         Work(name="sweep recoveries", function=timeouts.sweep),
+        *progress.WORK,
         Work(name="apply retention", function=apply_retention),
         Work(name="check alerts", function=check_alerts, seconds=30),
         Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),

@@ -23,7 +23,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: Work ({{ $labels.activity }}) is overdue. The dashboard names the likely cause.
+          summary: Periodic work ({{ $labels.activity }}) is overdue. The dashboard names the likely cause.
       - alert: DeadlettersQueueBacklog
         expr: max by (source) (deadletters_queue_wait_seconds) > 600
         for: 5m

@@ -7,7 +7,7 @@ the pool is idle, busy or being replaced. A row's metadata is a JSON object:
 - `types`: the message types that the process handles.
 - `perspectives`: the event types that it applies, by perspective.
 - `draining`: the source that it is working on, or null.
-- `sources`: those that its last drain has served. If that drain failed, there are none, and `error` says why.
+- `sources`: all those that its latest drain serves.
 - `message`: a message that has been running for over a second (`id`, `type`, `attempt`, `started_at`), or null.
 - `worker`: only for a pool process, the id of its Celery worker.
 - `is_stopped`: it is known to have exited.
@@ -129,11 +129,9 @@ def stop_celery_heartbeats(**_: Any) -> None:
         worker.join(STOP_SECONDS)
 
 
-def beat(
-    sources: Sequence[str] = (), *, draining: str | None = None, running: RunningMessage | None = None, error: str = ""
-) -> None:
+def beat(sources: Sequence[str] = (), *, draining: str | None = None, running: RunningMessage | None = None) -> None:
     """Report that this process is alive, which handlers it has, and what it is doing."""
-    metadata = {**_describe_handlers(), "draining": draining, "sources": list(sources), "error": error}
+    metadata = {**_describe_handlers(), "draining": draining, "sources": list(sources)}
     if CeleryWorker.current:
         metadata["worker"] = str(CeleryWorker.current.id)
     workers.save_heartbeat(get_instance_id(), metadata, running)

@@ -315,9 +315,4 @@ def _report(name: str, error: BaseException) -> str:
     log.error("periodic_work_failed", work=name, exc_info=error)
     if not connection.in_atomic_block:
         connection.close()  # It may be broken.
-    return describe_error(error)
-
-
-def describe_error(error: BaseException) -> str:
-    """Return the masked text of an error, for storing."""
     return mask_and_truncate(f"{type(error).__name__}: {error}", MAX_ERROR_LENGTH).replace("\x00", "")

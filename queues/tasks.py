@@ -20,7 +20,6 @@ from queues.conf import conf
 from queues.core.sources import SOURCES
 from queues.drainer import drain
 from queues.drainer.crash_recovery import recover_crashed_drains
-from queues.drainer.database import is_connection_error
 from queues.logs import get_logger
 from queues.models import CounterDelta
 from queues.periodic import Work
@@ -97,10 +96,6 @@ def drain_source(task: Task, source: str, is_from_poll: bool = False) -> None:
         report = drain(
             *sources, seconds=conf().drain_seconds, should_stop=shutdown.is_requested, on_backlog=polling.wake
         )
-    except Exception as error:
-        if not is_connection_error(error):
-            heartbeat.beat(error=periodic.describe_error(error))
-        raise
     finally:
         has_ended.set()
     _empty_drains[source] = 0 if report.messages or report.more else _empty_drains[source] + 1

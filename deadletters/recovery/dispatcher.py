@@ -5,13 +5,13 @@ of its letters.
 """
 
 import time
-from datetime import datetime, timedelta
+from datetime import timedelta
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
 from django.db.models import F, Q, QuerySet
-from django.db.models.functions import Coalesce, Greatest, Now
+from django.db.models.functions import Now
 from django.utils import translation
 
 from deadletters.core.exceptions import error_message
@@ -58,13 +58,6 @@ def dispatch_run(run_id: UUID) -> None:
     """Take one step of a run in the caller's transaction, unless another process has locked the run."""
     if run := _lock_due_runs().filter(pk=run_id).first():
         _step(run, {})
-
-
-def find_stalled_run(before: datetime) -> tuple[UUID, datetime] | None:
-    """Return the due run that has gone longest without a successful step, and since when, if that is before a time."""
-    since = Greatest(Coalesce("failing_since", "dispatched_at"), "created_at", "confirmed_at", "starts_at")
-    stalled = RecoveryRun.objects.annotate(since=since).filter(IS_DUE, since__lt=before)
-    return stalled.order_by("since").values_list("pk", "since").first()
 
 
 def _lock_due_runs() -> QuerySet[RecoveryRun]:

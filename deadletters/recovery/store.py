@@ -74,9 +74,7 @@ call_id IS NULL OR call_id NOT IN (SELECT unnest(array_remove(ARRAY(
 
 
 def update_run(run_id: UUID, **fields: Any) -> None:
-    """Update a run and increment its `row_version`. A change of state counts as a step, so the run is not overdue."""
-    if "state" in fields:
-        fields["dispatched_at"] = Now()
+    """Update a run and increment its `row_version`."""
     RecoveryRun.objects.filter(pk=run_id).update(**fields, row_version=F("row_version") + 1)
 
 

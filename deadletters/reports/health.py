@@ -1,4 +1,4 @@
-"""Decide whether periodic work, a run or a queue is overdue, and why. Pages, the admin and metrics ask this."""
+"""Decide whether periodic work is overdue, and why. The pages, the admin and the metrics all ask this module."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -13,11 +13,9 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.schedule import RECOVERY_SCHEDULE
-from deadletters.operations.queries import depth
-from deadletters.recovery.dispatcher import find_stalled_run
-from queues import periodic, polling, schedule
+from deadletters.reports import progress
+from queues import periodic, schedule
 from queues.conf import conf
-from queues.core.sources import SHORT_NAMES
 from queues.models import DueWork, ServiceInstance
 
 IMPORT_PREFIX = "import "
@@ -42,6 +40,8 @@ ACTIVITIES = {
     "dispatch runs": Activity.RECOVERY,
     "check builds": Activity.RECOVERY,
     "sweep recoveries": Activity.RECOVERY,
+    "watch runs": Activity.RECOVERY,
+    "watch queues": Activity.DELIVERY,
 }
 """By the name of the work. Apart from imports, any other work is maintenance."""
 
@@ -50,6 +50,7 @@ class OverdueCause(StrEnum):
     """The likely reason why work is overdue. `components/health.html` explains each."""
 
     FAILING = "failing"
+    STALLED = "stalled"
     INTERRUPTED = "interrupted"
     HANGING = "hanging"
     NO_WORKER = "no_worker"
@@ -59,7 +60,6 @@ class OverdueCause(StrEnum):
     BUSY = "busy"
     NO_BEAT = "no_beat"
     NOT_STARTED = "not_started"
-    STALLED_RUN = "stalled_run"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,18 +67,16 @@ class Problem:
     """Overdue work that has one cause.
 
     Attributes:
-        detail: The masked error for FAILING, the ID of a STALLED_RUN, or the Celery queue of the workers at fault.
+        detail: The masked error for FAILING and STALLED, or the Celery queue for a cause that lies with the workers.
         connectors: Those whose imports are affected.
         succeeded_at: The oldest of the last successes, or None if some of the work has never succeeded.
-        waiting_since: For a run or a queue, when its wait began.
     """
 
     cause: OverdueCause
     detail: str
     activities: Sequence[Activity]
-    connectors: Sequence[str] = ()
-    succeeded_at: datetime | None = None
-    waiting_since: datetime | None = None
+    connectors: Sequence[str]
+    succeeded_at: datetime | None
 
 
 def get_grace() -> timedelta:
@@ -98,7 +96,7 @@ def _get_oldest_success(states: Sequence[periodic.WorkState]) -> datetime | None
 
 
 class Health:
-    """The state of the periodic work, the runs and the queues. It reads only a few rows unless something is late."""
+    """The state of the periodic work. It reads the due times and the recovery schedule. Only `problems` reads more."""
 
     def __init__(self) -> None:
         # Without `is_needed`, the query reads only the few rows of the due times.
@@ -118,8 +116,7 @@ class Health:
 
     def get_delay(self, activity: Activity) -> timedelta:
         """Return for how long an activity has been overdue, or zero if it is not reported."""
-        delays = [state.overdue for state in self.overdue if get_activity(state.work) == activity]
-        delays += [self.now - s.waiting_since for s in self._stalls if s.waiting_since and activity in s.activities]
+        delays = (state.overdue for state in self.overdue if get_activity(state.work) == activity)
         return max(delays, default=timedelta(0))
 
     @cached_property
@@ -141,34 +138,7 @@ class Health:
                 succeeded_at=_get_oldest_success(states),
             )
             for (cause, detail), states in by_cause.items()
-        ] + self._stalls
-
-    @cached_property
-    def _stalls(self) -> list[Problem]:
-        """The run and the queues that make no progress, which periodic work that succeeds does not rule out."""
-        recently, stalls = self.now - get_grace(), []
-        is_dispatching = all(state.work.name != "dispatch runs" for state in self.overdue)
-        if is_dispatching and (run := find_stalled_run(recently)):
-            cause, activities = OverdueCause.STALLED_RUN, [Activity.RECOVERY]
-            stalls.append(Problem(cause=cause, detail=str(run[0]), activities=activities, waiting_since=run[1]))
-        return stalls + list(filter(None, map(self._check_source, depth.find_sources_due_before(recently))))
-
-    def _check_source(self, source: str) -> Problem | None:
-        """Return a problem if messages wait and nothing drains their source. A backlog alone is not a problem."""
-        recently = self.now - get_grace()
-        drainers = ServiceInstance.objects.filter(last_heartbeat_at__gt=recently).exclude(
-            metadata__has_key="celery_queues"
-        )
-        drains = list(drainers.values_list("metadata__sources", "metadata__error").distinct())
-        if any(sources is None or source in sources for sources, _error in drains):  # Older versions list none.
-            return None
-        since = depth.get_depth(source, now=self.now, due_only=True).oldest_due_at
-        if not since or since > recently or source not in polling.find_due_sources():
-            return None
-        failure = next(((OverdueCause.FAILING, error) for _sources, error in drains if error), None)
-        if not (cause := self._find_worker_cause(conf().get_celery_queue(SHORT_NAMES[source])) or failure):
-            return None  # A free worker is about to start, for example because a pause has just ended.
-        return Problem(cause=cause[0], detail=cause[1], activities=[Activity.DELIVERY], waiting_since=since)
+        ]
 
     def _find_cause(self, state: periodic.WorkState) -> tuple[OverdueCause, str]:
         row, recently = state.row, self.now - get_grace()
@@ -179,27 +149,21 @@ class Health:
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
             if row.error:
-                return OverdueCause.FAILING, row.error
+                return OverdueCause.STALLED if state.work in progress.WORK else OverdueCause.FAILING, row.error
 
         queue = conf().get_celery_queue(state.work.role or schedule.get_tick().role)
-        if self.has_ever_run and not self._last_tick and not self._workers:
-            return OverdueCause.NO_CRON, queue
-        cause = self._find_worker_cause(queue)
-        if (not cause or cause[0] == OverdueCause.BUSY) and self._is_tick_disabled:
-            return OverdueCause.TICK_DISABLED, schedule.get_tick().name
-        has_ticks = self._last_tick and self._last_tick > self.now - get_grace() / 2 - periodic.TICK_PRECISION
-        return cause or (OverdueCause.NOT_STARTED if has_ticks else OverdueCause.NO_BEAT, queue)
-
-    def _find_worker_cause(self, queue: str) -> tuple[OverdueCause, str] | None:
-        """Return why no worker can take a task from a Celery queue, or None if one can."""
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]
         if not consumers:
-            return OverdueCause.NO_WORKER, queue
+            uses_cron = self.has_ever_run and not self._last_tick and not self._workers
+            return OverdueCause.NO_CRON if uses_cron else OverdueCause.NO_WORKER, queue
         if not any(worker["has_broker"] for worker in consumers):
             return OverdueCause.NO_BROKER, ""
+        if self._is_tick_disabled:
+            return OverdueCause.TICK_DISABLED, schedule.get_tick().name
         if all(worker["is_busy"] or not worker["has_broker"] for worker in consumers):
             return OverdueCause.BUSY, queue
-        return None
+        has_ticks = self._last_tick and self._last_tick > self.now - get_grace() / 2 - periodic.TICK_PRECISION
+        return OverdueCause.NOT_STARTED if has_ticks else OverdueCause.NO_BEAT, queue
 
     @cached_property
     def _workers(self) -> Sequence[Any]:

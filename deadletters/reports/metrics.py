@@ -91,7 +91,7 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
 def _collect_health() -> Iterator[Metric]:
     health = Health()
     overdue = GaugeMetricFamily(
-        "deadletters_overdue_seconds", "How long an activity has been overdue, or 0.", labels=["activity"]
+        "deadletters_overdue_seconds", "How long periodic work has been overdue, or 0.", labels=["activity"]
     )
     for activity in Activity:
         overdue.add_metric([activity.value], health.get_delay(activity).total_seconds())

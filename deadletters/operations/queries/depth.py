@@ -6,7 +6,7 @@ from datetime import datetime
 
 from deadletters.operations.queries import pauses
 from queues.core.dead_letters import REMOTE_PREFIX
-from queues.core.sources import PERSPECTIVES, SOURCES, STOPPED_UNTIL
+from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL
 from queues.db import fetch_all
 from queues.models import Source
 
@@ -74,7 +74,6 @@ WITH ranges (name, starts_at, ends_before) AS (
 )
 SELECT * FROM (SELECT count(*) FROM blocked_streams) blocked LEFT JOIN states ON true
 """
-_FIRST_DUE_SQL = "(SELECT min(scheduled_for) FROM {} WHERE processed_at IS NULL AND cycle > 0)"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -101,12 +100,6 @@ class Depth:
         if not self.capped:
             return scanned
         return None if counter_depth is None else max(counter_depth, scanned)
-
-
-def find_sources_due_before(time: datetime) -> list[str]:
-    """Return the sources that have a message, in any state, that was due before a time. Reads one row of each."""
-    (due_times,) = fetch_all("SELECT " + ", ".join(map(_FIRST_DUE_SQL.format, SOURCES)))
-    return [source for source, due_at in zip(SOURCES, due_times, strict=True) if due_at and due_at < time]
 
 
 def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:

@@ -1,12 +1,10 @@
 """Every page reports overdue periodic work with its likely cause, and no page does so while the work is on time."""
 
 from datetime import timedelta
-from unittest.mock import Mock
-from uuid import uuid4
 
 import pytest
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, transaction
 from django.db.models import F
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
@@ -16,8 +14,8 @@ from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.groups import refingerprint
 from deadletters.models import RecoveryRun
 from deadletters.recovery import dispatcher, services
-from deadletters.reports import health
-from queues import handles, heartbeat, periodic, schedule, tasks
+from deadletters.reports import health, progress
+from queues import handles, periodic, schedule
 from queues.drainer import drain_inline
 from queues.models import DueWork, ServiceInstance
 from tests.support.access_table import ACCESS_RULES
@@ -33,6 +31,7 @@ from tests.support.urls import get_url
 pytestmark = pytest.mark.django_db
 
 LATE = timedelta(minutes=5)
+ON_TIME = ([], set())
 WORKER = {"celery_queues": ["recovery"], "is_busy": False, "has_broker": True}
 
 
@@ -82,16 +81,16 @@ def test_cron_raises_no_alarm_until_it_stops(page, settings):
     assert (get_causes(page), get_overdue_metrics(page)) == ([], set())
 
     pass_time(LATE)
-    assert (get_causes(page), get_overdue_metrics(page)) == (["no_cron"], set(health.Activity) - {"delivery"})
+    assert (get_causes(page), get_overdue_metrics(page)) == (["no_cron"], set(health.Activity))
 
 
-def test_healthy_page_makes_few_queries():
+def test_healthy_page_reads_only_the_due_times_and_the_schedule():
     run_scheduled()
 
     with CaptureQueriesContext(connection) as queries:
         assert not health.Health().problems
 
-    assert len(queries) == 4
+    assert len(queries) == 2
 
 
 def age_runs():
@@ -110,82 +109,65 @@ def old_run():
     return {"user": user, "run_id": run_id}
 
 
+def watch(page):
+    """Return the causes and the activities that are reported once the checks for progress have failed for a while."""
+    pass_time(LATE, *(work.name for work in progress.WORK))
+    with transaction.atomic():  # The work then runs on this thread.
+        periodic.run_due(celery_queues=[])
+    return get_causes(page), get_overdue_metrics(page)
+
+
 @pytest.mark.django_db(transaction=True)
 def test_run_that_another_session_has_locked_is_overdue(page, old_run):
     with open_connection() as vanished:
         vanished.execute("SELECT FROM deadletters_recovery_runs FOR UPDATE")
         dispatcher.dispatch_runs(5)
 
-        assert (get_causes(page), get_overdue_metrics(page)) == (["stalled_run"], {"recovery"})
-        assert select(page.get("/runs/"), f"#overdue a[href*='{old_run['run_id']}']")
+        assert watch(page) == (["stalled"], {"recovery"})
+        assert str(old_run["run_id"]) in get_text(page.get("/runs/"), "#overdue")
 
     dispatcher.dispatch_runs(5)
-    assert not get_causes(page)
+    assert watch(page) == ON_TIME
 
 
 def test_run_whose_steps_keep_failing_is_overdue(page, old_run):
     RecoveryRun.objects.update(dispatched_at=Now(), failing_since=Now() - LATE)
 
-    assert get_causes(page) == ["stalled_run"]
+    assert watch(page) == (["stalled"], {"recovery"})
 
 
-def test_run_is_not_overdue_during_a_pause_or_just_after_it(page, old_run):
+def test_paused_run_is_not_overdue(page, old_run):
     services.pause(**old_run)
-    age_runs()
-    assert not get_causes(page)
 
-    services.resume(**old_run)
-    assert not get_causes(page)
+    assert watch(page) == ON_TIME
 
 
 @pytest.fixture
-def old_message():
+def old_message(handlers):
     """A message that has waited long, while the periodic work is on time."""
     run_scheduled()
     handles("test.N")(lambda message: None)
     create_message(message_type="test.N", scheduled_for=from_now(minutes=-5))
 
 
-@pytest.mark.parametrize(
-    ("worker", "causes"),
-    [
-        ({}, ["no_worker"]),
-        ({"celery_queues": ["inbox"], "has_broker": False}, ["no_broker"]),
-        ({"celery_queues": ["inbox"], "is_busy": True}, ["busy"]),
-        ({"celery_queues": ["inbox"]}, []),
-    ],
-)
-def test_delivery_is_overdue_unless_a_worker_can_start(page, old_message, worker, causes):
-    create_worker(metadata=WORKER | worker)
-    heartbeat.beat(["wh_outbox"])
+def test_backlog_is_overdue_only_while_nothing_drains_its_source(page, old_message):
+    create_worker(metadata=WORKER | {"celery_queues": ["inbox"]})
+    drain_inline("wh_outbox")
+    assert watch(page) == (["stalled"], {"delivery"})
 
-    assert (get_causes(page), get_overdue_metrics(page)) == (causes, {"delivery"} if causes else set())
-
-
-def test_backlog_is_overdue_only_after_its_drainer_has_stopped(page, old_message):
     drain_inline("wh_inbox", should_stop=lambda: True)
-    assert not get_causes(page)
+    assert watch(page) == ON_TIME
 
     ServiceInstance.objects.update(last_heartbeat_at=Now() - LATE)
-    assert get_causes(page) == ["no_worker"]
+    assert watch(page) == (["stalled"], {"delivery"})
 
 
-def test_paused_messages_are_not_overdue(page, old_message):
+def test_paused_and_new_messages_are_not_overdue(page, old_message):
     create_pause("test.N")
-    create_message(message_type="test.Other", stream_id=uuid4())
+    handles("test.Other")(lambda message: None)
+    create_message(message_type="test.Other")
 
-    assert not get_causes(page)
-
-
-def test_drains_that_keep_failing_are_reported_with_their_error(page, old_message, monkeypatch):
-    monkeypatch.setattr(tasks, "drain", Mock(side_effect=OSError("No space left")))
-    create_worker(metadata=WORKER | {"celery_queues": ["inbox"]})
-
-    with pytest.raises(OSError, match="No space"):
-        tasks.drain_source("wh_inbox")
-
-    assert get_causes(page) == ["failing"]
-    assert "No space left" in get_text(page.get("/runs/"), "#overdue")
+    assert watch(page) == ON_TIME
 
 
 def test_activities_name_existing_work():
