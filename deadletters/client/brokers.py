@@ -25,7 +25,7 @@ def get_broker_addresses(app: Celery) -> list[str]:
 def connect_for_recovery(app: Celery, timeout: float) -> Connection:
     """Return an unopened connection with the app's TLS settings, key prefix and priority steps."""
     timeouts = get_broker_timeouts(timeout)
-    options = {"confirm_publish": True, **timeouts["amqp"], **timeouts["redis"]}
+    options = timeouts["amqp"] | timeouts["redis"]
     connection: Connection = app.connection_for_write(connect_timeout=timeout, transport_options=options)
     return connection
 

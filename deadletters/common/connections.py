@@ -23,7 +23,8 @@ def get_database_options(host: str) -> dict[str, Any]:
 def get_broker_timeouts(seconds: float = BROKER_TIMEOUT_SECONDS) -> dict[str, dict[str, Any]]:
     """Return kombu's transport options that limit each operation, by driver. A driver ignores those of the other."""
     return {
-        "amqp": {"read_timeout": seconds, "write_timeout": seconds},
+        # Without confirmations, a publisher such as beat never reads, and would not notice a silent proxy.
+        "amqp": {"confirm_publish": True, "read_timeout": seconds, "write_timeout": seconds},
         "redis": {"socket_timeout": seconds, "socket_connect_timeout": seconds},
     }
 

@@ -84,7 +84,7 @@ def create_connection(url: str, *, heartbeat_seconds: int = 0, timeout: float | 
     timeout = timeout or conf().transport_timeout_seconds
     connection = Connection(url, connect_timeout=timeout, heartbeat=heartbeat_seconds)
     timeouts = get_broker_timeouts(timeout).get(connection.transport.driver_type, {})
-    connection.transport_options = {"confirm_publish": True, "socket_keepalive": True, **timeouts}
+    connection.transport_options = {"socket_keepalive": True, **timeouts}
     return connection
 
 

@@ -154,8 +154,9 @@ def test_publishing_to_a_silent_broker_fails(monkeypatch, silent_address, scheme
         app.send_task("shop.charge", ignore_result=True)
 
 
-def test_connection_to_rabbitmq_has_keepalives_and_a_timeout(monkeypatch, rabbitmq_url):
+def test_connection_to_rabbitmq_has_keepalives_and_waits_for_confirmations(monkeypatch, rabbitmq_url):
     with create_app(monkeypatch, rabbitmq_url) as app, app.connection_for_write() as broker:
         connection = broker.connection
 
         assert (read_socket(connection.sock.fileno()), connection.read_timeout) == (DEFAULTS, 10)
+        assert connection.confirm_publish
