@@ -13,6 +13,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.schedule import RECOVERY_SCHEDULE
+from deadletters.reports import progress
 from queues import periodic, schedule
 from queues.conf import conf
 from queues.models import DueWork, ServiceInstance
@@ -27,6 +28,7 @@ class Activity(models.TextChoices):
     ALERTS = "alerts", _("alert checks")
     IMPORTS = "imports", _("imports")
     RECOVERY = "recovery", _("recovery")
+    DELIVERY = "delivery", _("message delivery")
     MAINTENANCE = "maintenance", _("maintenance")
 
 
@@ -38,6 +40,8 @@ ACTIVITIES = {
     "dispatch runs": Activity.RECOVERY,
     "check builds": Activity.RECOVERY,
     "sweep recoveries": Activity.RECOVERY,
+    "watch runs": Activity.RECOVERY,
+    "watch queues": Activity.DELIVERY,
 }
 """By the name of the work. Apart from imports, any other work is maintenance."""
 
@@ -46,6 +50,7 @@ class OverdueCause(StrEnum):
     """The likely reason why work is overdue. `components/health.html` explains each."""
 
     FAILING = "failing"
+    STALLED = "stalled"
     INTERRUPTED = "interrupted"
     HANGING = "hanging"
     NO_WORKER = "no_worker"
@@ -62,7 +67,7 @@ class Problem:
     """Overdue work that has one cause.
 
     Attributes:
-        detail: The masked error for FAILING, or the Celery queue for a cause that lies with the workers.
+        detail: The masked error for FAILING and STALLED, or the Celery queue for a cause that lies with the workers.
         connectors: Those whose imports are affected.
         succeeded_at: The oldest of the last successes, or None if some of the work has never succeeded.
     """
@@ -144,7 +149,7 @@ class Health:
             if state.interruptions:
                 return OverdueCause.INTERRUPTED, ""
             if row.error:
-                return OverdueCause.FAILING, row.error
+                return OverdueCause.STALLED if state.work in progress.WORK else OverdueCause.FAILING, row.error
 
         queue = conf().get_celery_queue(state.work.role or schedule.get_tick().role)
         consumers = [worker for worker in self._workers if queue in worker["celery_queues"]]

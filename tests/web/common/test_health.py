@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, transaction
 from django.db.models import F
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
@@ -12,20 +12,26 @@ from django_celery_beat.models import CrontabSchedule, IntervalSchedule, Periodi
 
 from deadletters.core.schedule import RECOVERY_SCHEDULE
 from deadletters.groups import refingerprint
-from deadletters.reports import health
-from queues import periodic, schedule
-from queues.models import DueWork
+from deadletters.models import RecoveryRun
+from deadletters.recovery import dispatcher, services
+from deadletters.reports import health, progress
+from queues import handles, periodic, schedule
+from queues.drainer import drain_inline
+from queues.models import DueWork, ServiceInstance
 from tests.support.access_table import ACCESS_RULES
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX, get_text, select
+from tests.support.locking import open_connection
 from tests.support.overview import get_section
-from tests.support.queued import create_worker
+from tests.support.queued import create_message, create_pause, create_worker, from_now
+from tests.support.runs import start_run
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
 
 LATE = timedelta(minutes=5)
+ON_TIME = ([], set())
 WORKER = {"celery_queues": ["recovery"], "is_busy": False, "has_broker": True}
 
 
@@ -85,6 +91,83 @@ def test_healthy_page_reads_only_the_due_times_and_the_schedule():
         assert not health.Health().problems
 
     assert len(queries) == 2
+
+
+def age_runs():
+    fields = ("created_at", "confirmed_at", "starts_at", "dispatched_at", "failing_since")
+    RecoveryRun.objects.update(**{field: F(field) - LATE for field in fields})
+
+
+@pytest.fixture
+def old_run():
+    """A started run whose last step was long ago, and a user who may control it."""
+    user = create_user("rita", is_superuser=True)
+    run_scheduled()
+    create_letter(message_type="test.N")
+    run_id = start_run(user)
+    age_runs()
+    return {"user": user, "run_id": run_id}
+
+
+def watch(page):
+    """Return the causes and the activities that are reported once the checks for progress have failed for a while."""
+    pass_time(LATE, *(work.name for work in progress.WORK))
+    with transaction.atomic():  # The work then runs on this thread.
+        periodic.run_due(celery_queues=[])
+    return get_causes(page), get_overdue_metrics(page)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_run_that_another_session_has_locked_is_overdue(page, old_run):
+    with open_connection() as vanished:
+        vanished.execute("SELECT FROM deadletters_recovery_runs FOR UPDATE")
+        dispatcher.dispatch_runs(5)
+
+        assert watch(page) == (["stalled"], {"recovery"})
+        assert str(old_run["run_id"]) in get_text(page.get("/runs/"), "#overdue")
+
+    dispatcher.dispatch_runs(5)
+    assert watch(page) == ON_TIME
+
+
+def test_run_whose_steps_keep_failing_is_overdue(page, old_run):
+    RecoveryRun.objects.update(dispatched_at=Now(), failing_since=Now() - LATE)
+
+    assert watch(page) == (["stalled"], {"recovery"})
+
+
+def test_paused_run_is_not_overdue(page, old_run):
+    services.pause(**old_run)
+
+    assert watch(page) == ON_TIME
+
+
+@pytest.fixture
+def old_message(handlers):
+    """A message that has waited long, while the periodic work is on time."""
+    run_scheduled()
+    handles("test.N")(lambda message: None)
+    create_message(message_type="test.N", scheduled_for=from_now(minutes=-5))
+
+
+def test_backlog_is_overdue_only_while_nothing_drains_its_source(page, old_message):
+    create_worker(metadata=WORKER | {"celery_queues": ["inbox"]})
+    drain_inline("wh_outbox")
+    assert watch(page) == (["stalled"], {"delivery"})
+
+    drain_inline("wh_inbox", should_stop=lambda: True)
+    assert watch(page) == ON_TIME
+
+    ServiceInstance.objects.update(last_heartbeat_at=Now() - LATE)
+    assert watch(page) == (["stalled"], {"delivery"})
+
+
+def test_paused_and_new_messages_are_not_overdue(page, old_message):
+    create_pause("test.N")
+    handles("test.Other")(lambda message: None)
+    create_message(message_type="test.Other")
+
+    assert watch(page) == ON_TIME
 
 
 def test_activities_name_existing_work():
