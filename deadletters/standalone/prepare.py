@@ -88,13 +88,17 @@ def migrate() -> None:
         raise StartupError(INVALID_ALERT_URL)
     pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
     try:
-        # `migrate` would bury these errors among its warnings.
-        if errors := [message for message in checks.run_checks() if message.is_serious() and not message.is_silenced()]:
-            raise StartupError(f"{errors[0].msg} {errors[0].hint or ''} ({errors[0].id})")
         with _migration_lock():
             reject_old_database()
             reject_newer_database()
-            call_command("migrate", interactive=False, skip_checks=False)
+            # `migrate` would bury an error among its warnings, and warn about the migrations that it then applies.
+            messages = [each for each in checks.run_checks(databases=["default"]) if not each.is_silenced()]
+            if error := next((message for message in messages if message.is_serious()), None):
+                raise StartupError(f"{error.msg} {error.hint or ''} ({error.id})")
+            call_command("migrate", interactive=False)
+        for warning in messages:
+            if warning.id != "queues.W010":
+                sys.stderr.write(f"Warning: {warning.msg} {warning.hint or ''} ({warning.id})\n")
     except InvalidSetting as exc:
         raise StartupError(f"Invalid setting: {exc}.") from exc
     except CommandError as exc:
