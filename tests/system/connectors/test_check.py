@@ -17,7 +17,6 @@ from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceW
 from queues.testing import drain
 from tests.support.client_wheel import build_client_wheel, create_environment
 from tests.support.connectors import create_worker
-from tests.support.launcher import run_broker
 from tests.support.notifications import receive_webhooks
 from tests.support.workers import TIMEOUT, eventually
 
@@ -37,6 +36,7 @@ topic = Exchange("billing", type="topic")
 app.conf.update(
     task_queues=[Queue(name, topic, routing_key=f"{name}.#") for name in ("cards", "invoices", "unread")],
     task_routes={"*": {"queue": "unread", "exchange": "billing", "routing_key": "unread.task"}},
+    broker_transport_options={"global_keyprefix": os.getcwd()},
     task_create_missing_queues=False,
     task_default_queue="unread",
     task_protocol=int(os.getenv("PROTOCOL", "2")),
@@ -51,9 +51,9 @@ class Service:
         self.environment = {"DEADLETTERS_SPOOL_DIR": str(directory / "state" / "spool"), **environment}
         (directory / "service.py").write_text(SERVICE)
 
-    def start_worker(self, queues, **changes):
+    def start_worker(self, queues):
         command = [self.python, "-m", "celery", "-A", "service", "worker", "-c", "1", "-Q", queues, "--without-mingle"]
-        worker = subprocess.Popen(command, cwd=self.directory, env=self.environment | changes, start_new_session=True)
+        worker = subprocess.Popen(command, cwd=self.directory, env=self.environment, start_new_session=True)
         self.workers.append(worker)
 
     def check(self, *options, timeout=0, **changes):
@@ -77,18 +77,20 @@ def python(tmp_path_factory):
 
 
 @pytest.fixture
-def service(python, live_server, tmp_path):
+def service(python, live_server, settings, tmp_path):
     token = issue_token(RemoteSource.objects.create(name="billing"))
-    with run_broker(tmp_path / "broker") as broker:
-        service = Service(python, tmp_path, BROKER=broker, DEADLETTERS_URL=live_server.url, DEADLETTERS_TOKEN=token)
-        yield service
-        for worker in service.workers:
-            os.killpg(worker.pid, signal.SIGKILL)
-            worker.wait()
+    broker = settings.CELERY_BROKER_URL
+    service = Service(python, tmp_path, BROKER=broker, DEADLETTERS_URL=live_server.url, DEADLETTERS_TOKEN=token)
+    yield service
+    for worker in service.workers:
+        os.killpg(worker.pid, signal.SIGKILL)
+        worker.wait()
 
 
-@pytest.mark.parametrize("protocol", ["2", "1"])
-def test_the_task_fails_in_a_worker_causes_an_alert_and_can_be_recovered(service, lea, settings, live_server, protocol):
+@pytest.mark.parametrize("variant", ["valkey", "rabbitmq", "protocol 1"])
+def test_the_task_fails_causes_an_alert_and_can_be_recovered(service, lea, settings, live_server, request, variant):
+    if variant == "rabbitmq":
+        service.environment["BROKER"] = request.getfixturevalue("rabbitmq_url")
     with receive_webhooks() as (url, webhooks):
         settings.DEADLETTERS = {"BASE_URL": live_server.url, "ALERT_CHANNELS": {"default": url}}
         bootstrap.create_default_alert_rules()
@@ -96,7 +98,7 @@ def test_the_task_fails_in_a_worker_causes_an_alert_and_can_be_recovered(service
         eventually(SourceWorker.objects.exists, "the worker is connected")
         create_worker("billing", destinations=["cards"], checks=["signature"])  # An older client.
 
-        assert service.check(timeout=TIMEOUT, PROTOCOL=protocol) == {}
+        assert service.check(timeout=TIMEOUT, PROTOCOL="1" if variant == "protocol 1" else "2") == {}
 
         letter = DeadLetter.objects.get()
         assert (letter.message_type, letter.destination) == (check_task.NAME, "invoices")
