@@ -93,7 +93,8 @@ def is_running(pid: int) -> bool:
     """Return True if the process exists and is not a zombie."""
     if Path("/proc/self/stat").exists():
         with suppress(OSError):
-            return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[0] not in "ZX"
+            fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+            return fields[0] not in "ZX" or int(fields[17]) > 1  # A zombie's last thread closes its sockets.
         return False
     return bool(_ps(pid, "stat").lstrip("Z+"))
 
