@@ -83,7 +83,11 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
     def service_url(self, var: str, *, schemes: tuple[str, ...]) -> str:
         """Return a URL that uses one of `schemes`, or an empty string if the variable is unset."""
         value = self.text(var)
-        if value and urlsplit(value).scheme not in schemes:
+        try:
+            scheme = urlsplit(value).scheme
+        except ValueError:
+            raise SystemExit(f"{var}: invalid URL.") from None
+        if value and scheme not in schemes:
             raise SystemExit(f"{var}: the URL must start with {' or '.join(f'{scheme}://' for scheme in schemes)}.")
         return value
 

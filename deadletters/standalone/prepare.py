@@ -21,6 +21,7 @@ from django.conf import settings
 from django.contrib.auth.hashers import check_password
 from django.contrib.staticfiles.finders import get_finders
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection
 from django.db.models.signals import pre_migrate
@@ -54,6 +55,9 @@ def main() -> int:
             call_command("demo_history")
     except StartupError as exc:
         sys.stderr.write(" ".join(str(exc).splitlines()) + "\n")
+        return 1
+    except ModuleNotFoundError as exc:
+        sys.stderr.write(f"{exc}. Install it, or check DEADLETTERS_APPS.\n")
         return 1
     except OSError as exc:
         if exc.errno not in PATH_ERRNOS:
@@ -98,7 +102,7 @@ def migrate() -> None:
         for warning in messages:
             if warning.id != "queues.W010":
                 sys.stderr.write(f"Warning: {warning.msg} {warning.hint or ''} ({warning.id})\n")
-    except InvalidSetting as exc:
+    except (ImproperlyConfigured, InvalidSetting) as exc:
         raise StartupError(f"Invalid setting: {exc}.") from exc
     except CommandError as exc:
         raise StartupError(str(exc)) from exc
@@ -148,6 +152,8 @@ def _check_broker() -> None:
             broker.ensure_connection(max_retries=1, interval_start=0, timeout=BROKER_TIMEOUT_SECONDS)
     except (BrokerError, OSError) as exc:
         raise StartupError(f"Cannot use the broker at CELERY_BROKER_URL: {exc}.") from exc
+    except ValueError:  # The message may quote a part of the password.
+        raise StartupError("CELERY_BROKER_URL: invalid URL.") from None
 
 
 @contextmanager

@@ -166,7 +166,9 @@ def test_run_reports_port_in_use(start: Starter) -> None:
         ("DEADLETTERS_SETTINGS", "mising"),
         ("DEADLETTERS_ALERT_URL", "nosuch://service"),
         ("DATABASE_URL", "mysql://h/d"),
+        ("DATABASE_URL", "postgresql://[h/d"),
         ("CELERY_BROKER_URL", "ftp://h"),
+        ("CELERY_BROKER_URL", "redis://h:port"),
         ("DEADLETTERS_DATA_DIR", "/dev/null/data"),
     ],
 )
