@@ -3,7 +3,6 @@
 import http.client
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -14,7 +13,13 @@ from deadletters.common.disks import is_temporary
 from deadletters.standalone.celery import READY_FILE_ENV
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.embedded.paths import DataPaths, data_dir, ensure_private_dir, make_data_dir
+from deadletters.standalone.embedded.paths import (
+    DataPaths,
+    check_free_space,
+    data_dir,
+    ensure_private_dir,
+    make_data_dir,
+)
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.supervisor import CHECK_INTERVAL_SECONDS, Child, Supervisor
 from deadletters.standalone.embedded.urls import secret_key
@@ -29,8 +34,6 @@ from deadletters.standalone.environment import (
     is_demo_enabled,
 )
 
-MIN_FREE_MEGABYTES = 100
-"""Enough to create a database, and for the write-ahead log of a start after a crash."""
 READY_TIMEOUT_SECONDS = 60.0
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
 DEFAULT_VARIABLES = {"CELERY_WORKER_CONCURRENCY": "2"}
@@ -45,10 +48,7 @@ def run() -> int:
     port = env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     local_address = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)  # noqa: S104
     url = f"http://[{local_address}]:{port}/" if ":" in address else f"http://{local_address}:{port}/"
-    if (free := shutil.disk_usage(make_data_dir(paths.data)).free // 10**6) < MIN_FREE_MEGABYTES:
-        raise StartupError(
-            f"The disk containing {paths.data} is full: {free} MB are free, and {MIN_FREE_MEGABYTES} MB are needed."
-        )
+    check_free_space(make_data_dir(paths.data))
     with lock_data_dir(paths) as lock:
         check_port(address, port)
         lock.record_owner(url)

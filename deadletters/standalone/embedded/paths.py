@@ -4,6 +4,7 @@ import fcntl
 import hashlib
 import os
 import secrets
+import shutil
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -17,6 +18,7 @@ SYSTEM_DATA_DIR = Path("/var/lib/deadletters")
 SYSTEM_CACHE_DIR = Path("/var/cache/deadletters")
 MAX_SOCKET_PATH_BYTES = 103  # The limit on macOS. Linux allows 107.
 LONGEST_SOCKET_NAME = ".s.PGSQL.5432.lock"
+MIN_FREE_MEGABYTES = 100  # Enough to create a database, or for its write-ahead log after a crash.
 
 
 def data_dir(configured: str) -> Path:
@@ -131,6 +133,12 @@ def make_data_dir(data: Path) -> Path:
     except OSError as exc:
         raise path_error(data, exc) from exc
     return data
+
+
+def check_free_space(data: Path) -> None:
+    """Raise StartupError if the data directory's disk is too full to start a process."""
+    if (free := shutil.disk_usage(data).free // 10**6) < MIN_FREE_MEGABYTES:
+        raise StartupError(f"The disk containing {data} is full: {free} MB are free, of {MIN_FREE_MEGABYTES} needed.")
 
 
 def get_or_create_secret(path: Path, generate: Callable[[], str] = secrets.token_urlsafe) -> str:

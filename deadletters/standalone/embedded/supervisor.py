@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from deadletters.standalone.embedded import processes
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.logs import rotate, tail
+from deadletters.standalone.embedded.paths import check_free_space
 from deadletters.standalone.embedded.services import Services
 
 CHECK_INTERVAL_SECONDS = 0.2
@@ -72,7 +73,7 @@ class Supervisor:
             time.sleep(CHECK_INTERVAL_SECONDS)
 
     def check(self) -> None:
-        """Restart any process that has exited, and rotate the logs."""
+        """Restart any process that has exited, and rotate the logs. Raises StartupError if the disk is full."""
         self._check_servers()
         for child in self.children:
             self._check_child(child)
@@ -113,6 +114,7 @@ class Supervisor:
     def _schedule_restart(self, child: Child) -> None:
         assert child.process is not None
         processes.stop(child.process, ())  # Surviving subprocesses would keep the port open.
+        check_free_space(self.services.paths.data)
         if time.monotonic() - child.started_at > BACKOFF_RESET_SECONDS:
             child.backoff_seconds = INITIAL_BACKOFF_SECONDS
         child.restart_at = time.monotonic() + child.backoff_seconds
@@ -122,6 +124,7 @@ class Supervisor:
     def _check_servers(self) -> None:
         for server in self.services.servers():
             if server.process is None or server.process.poll() is not None:
+                check_free_space(self.services.paths.data)
                 self.report(f"{type(server).__name__} exited and is restarting: see {server.log}.")
                 try:
                     server.start()
