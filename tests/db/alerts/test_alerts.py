@@ -351,7 +351,8 @@ def test_admin_saves_a_rule_and_reports_the_result_of_its_test(client, webhooks,
 
     assert [message.level for message in response.context["messages"]] == [level]
     assert len(webhooks) == (level == messages.SUCCESS)
-    assert set(OperatorAction.objects.values_list("action", flat=True)) == {"alert_rule_added", "alert_test"}
+    actions = {"alert_rule_added", "alert_test", *(["alert_delivered"] if channel == "hook" else [])}
+    assert set(OperatorAction.objects.values_list("action", flat=True)) == actions
     assert "channel-secret" not in response.text
 
 
