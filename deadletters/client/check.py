@@ -115,8 +115,8 @@ class Check:
         workers = [worker for worker in workers if queue in worker["destinations"]]
         for warning in dict.fromkeys(text for worker in workers for text in worker["warnings"]):
             self.write("warning", "worker", warning)
-        if names := [worker["name"] for worker in workers if not worker["spool_id"]]:
-            raise CheckFailed(f"{names[0]} cannot use its spool. Correct its DEADLETTERS_SPOOL_DIR or spool_dir.")
+        if unusable := [worker["name"] for worker in workers if not worker["spool_id"]]:
+            raise CheckFailed(f"{unusable[0]} cannot use its spool. Correct its DEADLETTERS_SPOOL_DIR or spool_dir.")
         self.write("ok", "worker", f"{workers[0]['name']} is connected, and consumes the queue “{queue}”.")
         return queue
 

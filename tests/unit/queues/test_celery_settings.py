@@ -1,10 +1,12 @@
 """The Celery options that draining relies on."""
 
+from deadletters.client import check_task
 from deadletters.standalone.celery import app
 
 
 def test_every_task_is_exempt_from_the_project_time_limits():
-    tasks = [task for name, task in app.tasks.items() if name.rpartition(".")[0] in ("queues", "deadletters")]
+    names = app.tasks.keys() - {check_task.NAME}  # It stands in for a task of the application.
+    tasks = [app.tasks[name] for name in names if name.rpartition(".")[0] in ("queues", "deadletters")]
 
     assert tasks
     for task in tasks:
