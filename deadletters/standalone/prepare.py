@@ -21,6 +21,7 @@ from django.conf import settings
 from django.contrib.auth.hashers import check_password
 from django.contrib.staticfiles.finders import get_finders
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.db import OperationalError, connection
 from django.db.models.signals import pre_migrate
@@ -55,6 +56,9 @@ def main() -> int:
     except StartupError as exc:
         sys.stderr.write(" ".join(str(exc).splitlines()) + "\n")
         return 1
+    except ModuleNotFoundError as exc:
+        sys.stderr.write(f"{exc}. Install it, or check DEADLETTERS_APPS.\n")
+        return 1
     except OSError as exc:
         if exc.errno not in PATH_ERRNOS:
             raise
@@ -87,14 +91,18 @@ def migrate() -> None:
         raise StartupError(INVALID_ALERT_URL)
     pre_migrate.connect(_limit_all_lock_waits, sender=apps.get_app_config("queues"))
     try:
-        # `migrate` would bury these errors among its warnings.
-        if errors := [message for message in checks.run_checks() if message.is_serious() and not message.is_silenced()]:
-            raise StartupError(f"{errors[0].msg} {errors[0].hint or ''} ({errors[0].id})")
         with _migration_lock():
             reject_old_database()
             reject_newer_database()
-            call_command("migrate", interactive=False, skip_checks=False)
-    except InvalidSetting as exc:
+            # `migrate` would bury an error among its warnings, and warn about the migrations that it then applies.
+            messages = [each for each in checks.run_checks(databases=["default"]) if not each.is_silenced()]
+            if error := next((message for message in messages if message.is_serious()), None):
+                raise StartupError(f"{error.msg} {error.hint or ''} ({error.id})")
+            call_command("migrate", interactive=False)
+        for warning in messages:
+            if warning.id != "queues.W010":
+                sys.stderr.write(f"Warning: {warning.msg} {warning.hint or ''} ({warning.id})\n")
+    except (ImproperlyConfigured, InvalidSetting) as exc:
         raise StartupError(f"Invalid setting: {exc}.") from exc
     except CommandError as exc:
         raise StartupError(str(exc)) from exc
@@ -144,6 +152,8 @@ def _check_broker() -> None:
             broker.ensure_connection(max_retries=1, interval_start=0, timeout=BROKER_TIMEOUT_SECONDS)
     except (BrokerError, OSError) as exc:
         raise StartupError(f"Cannot use the broker at CELERY_BROKER_URL: {exc}.") from exc
+    except ValueError:  # The message may quote a part of the password.
+        raise StartupError("CELERY_BROKER_URL: invalid URL.") from None
 
 
 @contextmanager
