@@ -10,10 +10,11 @@
 #   clean     Delete the virtual environments and caches, but not the data directory.
 #
 #   test-celery      Check the guarantees with real Celery workers, in every set-up. Pass pytest options in ARGS.
+#   test-machines    Silence the database, a web server, a worker and the broker in turn, or one with ONLY=name.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 .DEFAULT_GOAL := run
-.PHONY: run test test-all test-celery celery-oldest lint bench soak recovery clean system-packages rabbitmq4
+.PHONY: run test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
@@ -37,6 +38,9 @@ test-all: $(INSTALLED) celery-oldest
 
 test-celery: $(INSTALLED) celery-oldest
 	@$(PYTEST) tests/system/celery $(ARGS)
+
+test-machines: $(INSTALLED)
+	@$(PY) -m tests.bench.machines $(ONLY) $(ARGS)
 
 celery-oldest: .venv-celery-oldest/.installed
 

@@ -12,6 +12,10 @@ need promtool prometheus
 need curl curl
 need jq jq
 need xgettext gettext
+if [ "$(uname)" = Linux ]; then
+  need ip iproute2
+  need nft nftables
+fi
 [ -n "$missing" ] || exit 0
 
 if [ "${1:-}" != install ]; then
