@@ -103,7 +103,8 @@ class Workload:
 
         def has_handled(kind: str) -> bool:
             return (
-                len(execute("SELECT FROM effects WHERE kind = %s AND number < %s", kind, counts[kind])) >= counts[kind]
+                len(execute("SELECT 1 FROM effects WHERE kind = %s AND number < %s", kind, counts[kind]))
+                >= counts[kind]
             )
 
         def has_recovered() -> bool:
@@ -114,7 +115,7 @@ class Workload:
             return self.senders[server].count >= counts[server]
 
         def has_worked(worker: str) -> bool:
-            return bool(execute("SELECT FROM effects WHERE machine = %s AND id > %s", ADDRESSES[worker], last_id))
+            return bool(execute("SELECT 1 FROM effects WHERE machine = %s AND id > %s", ADDRESSES[worker], last_id))
 
         # Beat must read a new entry from the database, so tasks that it had sent earlier do not count.
         name = uuid4().hex
@@ -143,7 +144,7 @@ class Workload:
 
         def is_idle() -> bool:
             is_sending = any(sender.is_alive() for sender in self.senders.values())
-            return not is_sending and not execute("SELECT FROM wh_inbox UNION ALL SELECT FROM wh_outbox")
+            return not is_sending and not execute("SELECT 1 FROM wh_inbox UNION ALL SELECT 1 FROM wh_outbox")
 
         return {"the end of the run": run.filter(state=RunState.FINISHED).exists, "empty queues": is_idle}
 
