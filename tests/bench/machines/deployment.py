@@ -22,7 +22,7 @@ WORKERS = ("worker1", "worker2")
 WEBHOOK = (ADDRESSES["test"], 8000)
 ENVIRONMENT = {
     "DJANGO_SETTINGS_MODULE": "deadletters.standalone.settings",
-    "DATABASE_URL": "postgresql://app@{primary}:5432,{standby}:5432/app?target_session_attrs=read-write",
+    "DATABASE_URL": "postgresql://app@{primary}:5432,{standby}:5432/app",
     "CELERY_BROKER_URL": "redis://{broker}",
     "DEADLETTERS_SECRET_KEY": secrets.token_hex(32),
     "DEADLETTERS_DATA_DIR": "test",
