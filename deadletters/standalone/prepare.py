@@ -34,6 +34,7 @@ from deadletters.standalone.embedded.paths import write_private
 from deadletters.standalone.environment import ADMIN_USERNAME, INVALID_ALERT_URL, env, use_settings
 from queues.conf import conf as queues_conf
 from queues.core.exceptions import InvalidSetting
+from queues.core.registry import registry
 from queues.migrating import guard, reject_newer_database, reject_old_database
 
 ADVISORY_LOCK = 0x6465_6164_6C74_7273
@@ -64,9 +65,15 @@ def main() -> int:
             raise
         sys.stderr.write(f"{path_error(Path(exc.filename or settings.DATA_DIR), exc)}\n")
         return 1
-    time_limit = app.conf.task_time_limit or queues_conf().time_limit_seconds
-    sys.stdout.write(json.dumps({"password": password, "time_limit": time_limit}) + "\n")
+    sys.stdout.write(json.dumps({"password": password, "time_limit": get_longest_time_limit()}) + "\n")
     return 0
+
+
+def get_longest_time_limit() -> float:
+    """Return the seconds that a task or a handler may run. Celery's limit does not apply to handlers."""
+    handlers = [*map(registry.get, registry.types()), *(each.handler for each in registry.projections())]
+    limits = [handler.time_limit.total_seconds() for handler in handlers if handler and handler.time_limit]
+    return float(max(app.conf.task_time_limit or 0, queues_conf().time_limit_seconds, *limits))
 
 
 def load_settings() -> None:
