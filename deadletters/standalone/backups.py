@@ -11,9 +11,10 @@ from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from deadletters.standalone.embedded.account import get_server_user
+from deadletters.standalone.embedded.binaries import POSTGRES, find_program
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, data_dir
-from deadletters.standalone.embedded.postgres import Postgres
+from deadletters.standalone.embedded.postgres import Postgres, get_requested_version
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.urls import database_url
 from deadletters.standalone.environment import env, get_external_database_url
@@ -45,6 +46,9 @@ def restore(file: Path) -> None:
 def _use_database(paths: DataPaths) -> Iterator[tuple[Path, str]]:
     """Yield the directory of the programs and the database's URL. Start the embedded server if it is needed."""
     url = get_external_database_url()
+    if url and (version := get_requested_version()):  # The data directory may be from before a move to a newer server.
+        yield find_program([POSTGRES], version, None).path.parent, url
+        return
     postgres = Postgres(paths=paths, server_user=None if url else get_server_user(paths))
     if url or (paths.postgres.exists() and postgres.is_ready()):
         yield postgres.bin_dir, url or database_url(paths.data)

@@ -55,7 +55,7 @@ class Postgres:
     def __post_init__(self) -> None:
         version_file = self.paths.postgres / "PG_VERSION"
         if not version_file.exists():
-            self.program = find_program([POSTGRES], _get_requested_version(), self.server_user)
+            self.program = find_program([POSTGRES], get_requested_version(), self.server_user)
             return
         version = int(version_file.read_text())
         try:
@@ -215,8 +215,8 @@ def _quote_path(directory: Path) -> str:
     return '"' + str(directory).replace('"', '""') + '"'
 
 
-def _get_requested_version() -> int | None:
-    """Return the major version for a new data directory, if the user chose one."""
+def get_requested_version() -> int | None:
+    """Return the major version for a new data directory or an external server, if the user chose one."""
     value = os.environ.get("DEADLETTERS_POSTGRES_VERSION", "").strip()
     if value and not (value.isdecimal() and int(value) >= POSTGRES.min_version):
         raise StartupError(

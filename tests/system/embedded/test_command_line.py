@@ -320,6 +320,21 @@ def test_restore_fills_only_an_empty_database(start: Starter, shared_tmp: Path) 
     assert finish(*psql, "TABLE sample", **other) == ("42\n", 0)
 
 
+@pytest.mark.slow
+def test_backup_of_an_external_database_uses_the_requested_version(start: Starter, shared_tmp: Path) -> None:
+    moved, dump = shared_tmp / "moved", shared_tmp / "dump"
+    (moved / "postgres").mkdir(parents=True)
+    (moved / "postgres" / "PG_VERSION").write_text("1")
+    script = (
+        'DEADLETTERS_POSTGRES_VERSION=$(cat "$DEADLETTERS_DATA_DIR/postgres/PG_VERSION") DEADLETTERS_DATA_DIR="$1" '
+        '"$0" -m deadletters.standalone backup "$2"'
+    )
+
+    process = start("services", "--", "sh", "-c", script, sys.executable, str(moved), str(dump))
+
+    assert (read_output(process), process.returncode, dump.exists()) == ("", 0, True)
+
+
 def can_sign_in(url: str, user: str, password: str) -> bool:
     cookies = CookieJar()
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(cookies))
