@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -40,6 +41,10 @@ def restore(file: Path) -> None:
         raise StartupError(f"{file} is not a file.")
     with _use_database(DataPaths(data=data_dir(env.text("DEADLETTERS_DATA_DIR")))) as (bin_dir, url):
         _run(bin_dir / "pg_restore", url, "--no-owner", "--single-transaction", str(file.absolute()))
+    sys.stderr.write(
+        "Restored. If the dashboard has run since this backup, run `migrate` and `dead_letters after-restore` before "
+        "you start it, or finished recoveries are repeated. See docs/how-to/backup.md.\n"
+    )
 
 
 @contextmanager

@@ -313,7 +313,8 @@ def test_restore_fills_only_an_empty_database(start: Starter, shared_tmp: Path) 
     assert finish("backup", str(dump)) == ("", 0)
     assert finish("backup", str(dump), DATABASE_URL="postgresql://127.0.0.1:1/name")[1] == 1
 
-    assert finish("restore", str(dump), **other) == ("", 0)
+    output, code = finish("restore", str(dump), **other)
+    assert (code, "after-restore" in output) == (0, True)
     output, code = finish("restore", str(dump), **other)
 
     assert (code, output.count("\n"), "already exists" in output) == (1, 1, True)
