@@ -95,7 +95,7 @@ def set_server_keepalives(session: Any, options: Mapping[str, Any]) -> None:
 
 def on_connection_created(connection: Any, **_: Any) -> None:
     """Prepare each session once. Django also sends this signal whenever it takes a connection from its pool."""
-    is_ours = connection.alias == DEFAULT_DB_ALIAS and connection.vendor == "postgresql"
-    if is_ours and connection.connection not in _prepared_sessions:
+    is_default = connection.alias == DEFAULT_DB_ALIAS and connection.vendor == "postgresql"
+    if is_default and connection.connection not in _prepared_sessions:
         set_server_keepalives(connection.connection, connection.settings_dict["OPTIONS"])
         _prepared_sessions.add(connection.connection)

@@ -7,7 +7,7 @@ import socket
 from typing import Any
 
 KEEPALIVES = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 5, "tcp_user_timeout": 15_000}
-"""libpq's options for 15 seconds of silence. Data that is sent during the silence can start that time again, once."""
+"""libpq's options for 15 seconds of silence. A query sent during the silence can double that time."""
 BROKER_TIMEOUT_SECONDS = 10
 HEARTBEAT_SECONDS = 20
 """For AMQP consumers. Each side disconnects after two intervals of silence."""

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -142,16 +143,16 @@ def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason
     return revoked, held
 
 
-def triage_unresolved(*, source: str | None = None, **options: Any) -> int:
+def triage_unresolved(
+    *, user: Any, action: str, source: str | None = None, changes: Mapping[str, Any] | None = None, reason: str = ""
+) -> int:
     """Call `bulk_triage` for every unresolved letter, or for those of one source. Return the number changed."""
     letters = DeadLetter.objects.filter(recovery_status__in=get_action("hold", BULK_ACTIONS).statuses)
     if source:
         letters = letters.filter(source_table=source)
     ids, description = list(letters.newest_first().values_list("pk", flat=True)), f"source={source or '*'}"
-    return sum(
-        bulk_triage(ids=ids[start : start + MAX_LETTERS], description=description, **options).count
-        for start in range(0, len(ids), MAX_LETTERS)
-    )
+    triage = partial(bulk_triage, user=user, action=action, changes=changes, reason=reason, description=description)
+    return sum(triage(ids=ids[start : start + MAX_LETTERS]).count for start in range(0, len(ids), MAX_LETTERS))
 
 
 def _add_notes(letters: Sequence[DeadLetter], text: str, actor: Actor, reason: str) -> dict[UUID, ChangeSet]:

@@ -3,8 +3,6 @@
 from concurrent.futures import wait
 from typing import Any
 
-from django.db.models import Q
-
 from deadletters.alerts import channels, services
 from deadletters.audit import log
 from deadletters.connectors.remote.claims import withdraw_unclaimed
@@ -33,7 +31,7 @@ def register(subparsers: Any) -> None:
     description = "repair the counts of groups, subjects and queues, such as after loading a partial fixture"
     add_subcommand(subparsers, "recount", handle_recount, description)
 
-    description = "hold the unresolved letters and pause the runs of a restored backup, so that no work is repeated"
+    description = "hold the unresolved letters and stop the runs of a restored backup, so that no work is repeated"
     add_subcommand(subparsers, "after-restore", handle_after_restore, description)
 
     description = "run the periodic work once, without Celery; `queues drain` delivers the messages"
@@ -69,15 +67,15 @@ def handle_recount(context: Context) -> int:
 
 def handle_after_restore(context: Context) -> int:
     log.authorize(context.user, permissions.TRIAGE)
-    is_started = Q(state=RunState.RUNNING) | Q(state=RunState.READY, starts_at__isnull=False)
-    run_ids = list(RecoveryRun.objects.filter(is_started, stop_reason="").values_list("pk", flat=True))
+    runs = RecoveryRun.objects.filter(stop_reason="").exclude(state__in=[RunState.STOPPED, RunState.FINISHED])
+    run_ids = list(runs.values_list("pk", flat=True))
     for run_id in run_ids:
-        recovery.pause(user=context.user, run_id=run_id, reason=RESTORED)
+        recovery.stop(user=context.user, run_id=run_id, reason=RESTORED)
     held = triage_unresolved(user=context.user, action="hold", reason=RESTORED)
     triage_unresolved(user=context.user, action="note", changes={"text": f"{RESTORED} {MAY_HAVE_RUN}"})
     withdraw_unclaimed(reason=RESTORED)
-    paused = len(run_ids)
-    context.write_result({"held": held, "paused": paused}, f"Held {held:,} letter(s) and paused {paused:,} run(s).")
+    stopped = len(run_ids)
+    context.write_result({"held": held, "stopped": stopped}, f"Held {held:,} letter(s) and stopped {stopped:,} run(s).")
     return SUCCESS
 
 

@@ -44,11 +44,11 @@ def test_later_failures_follow_their_policy(worker):
     assert recover_by_policy(worker.fail()) == "sent"
 
 
-def test_active_run_is_paused(worker):
+def test_active_run_is_stopped(worker):
     start_run(create_user("lea", "Leads"), Letters(ids=[worker.fail().pk]))
 
     shell.run("after-restore")
     dispatch_runs(60)
 
-    assert RecoveryRun.objects.get().state == RunState.PAUSED
+    assert RecoveryRun.objects.get().state == RunState.STOPPED
     assert worker.claim() == []
