@@ -50,7 +50,8 @@ class Plan:
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
             holding it as a failure. Does not apply to tasks in `fail_on_logged_error`, or to `report_failure()`.
-        by_position: Send the Celery tasks whose arguments a worker has refused without their parameter names.
+        by_position: Send the letters that have one of `refused_signatures` without their parameter names.
+        refused_signatures: Set when the run starts, because sending a letter removes its refusal.
         starts_at: The start time, or None to start immediately.
     """
 
@@ -67,6 +68,7 @@ class Plan:
     skip_warned: bool = False
     accept_logged_errors: bool = False
     by_position: bool = False
+    refused_signatures: list[str] | None = None
     starts_at: datetime | None = None
 
     def __post_init__(self) -> None:

@@ -54,8 +54,11 @@ _RISK_LABELS = {
     ),
     "unnamed": (gettext_noop("The arguments cannot be checked"), UNNAMED_NOTICE),
     "refused": (
-        gettext_noop("A worker has refused their arguments"),
-        gettext_noop("Recovering by position overrides these refusals, and affects no other letters."),
+        gettext_noop("A worker may refuse their arguments"),
+        gettext_noop(
+            "Each has the same source, task and stored parameter names as a letter of this run that a worker has "
+            "refused. “Recover by position” applies to all of these letters, and to no others."
+        ),
     ),
     "warnings": (
         gettext_noop("Letters with warnings"),

@@ -5,6 +5,7 @@ entry in one transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExis
 "state" if the run's state does not allow the action.
 """
 
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -186,6 +187,8 @@ def start(
         text = " ".join([message, *map(mask_text, run.warnings)])
         raise ValidationError({"acknowledge_warnings": ValidationError(text, code="has_warnings")})
 
+    if plan.by_position:
+        plan = replace(plan, refused_signatures=list(preview.count_by_refused_signature(run_id)))
     reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
     store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=reason)
     details = {"plan": plan.as_json(), "letters": waiting}

@@ -4,11 +4,10 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import BooleanField, F, QuerySet
+from django.db.models import BooleanField, F, QuerySet, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
-from deadletters.client.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.letters.services.transitions import lock_calls
@@ -16,6 +15,7 @@ from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun,
 from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Duplicates, Plan
+from deadletters.recovery.queries.preview import SIGNATURE_SQL
 from queues.db import execute, fetch_all, fetch_value
 
 SKIP_BATCH_SIZE = 5_000
@@ -156,11 +156,11 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     build = run.generation if run.kind == RunKind.BUILD_RETRY else None
     timeout = timedelta(seconds=plan.deadline_seconds)
     params: list[Any] = [item_ids, run.actor, run.kind, build, timeout, plan.include_held]
-    # Sending removes a refusal. One that is newer than the preview has changed its letter, which is then skipped.
-    refused = DeadLetter.objects.filter(pk__in=letter_ids, origin__refusal__code=SIGNATURE_CHANGED)
-    refused_ids = list(refused.values_list("pk", flat=True)) if plan.by_position else []
     counts = dict(fetch_all("SELECT * FROM deadletters_send_recovery_items(%s, %s, %s, %s, %s, %s)", params))
-    RecoveryToken.objects.filter(dead_letter__in=refused_ids, item_id__in=item_ids).update(by_position=True)
+    if plan.refused_signatures:
+        letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
+        covered = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures)
+        RecoveryToken.objects.filter(dead_letter__in=covered, item_id__in=item_ids).update(by_position=True)
     skipped = counts.pop(None, 0)
     return counts, skipped
 

@@ -143,7 +143,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
         "--by-position",
         action="store_true",
         default=None,
-        help="run the Celery tasks that a worker has refused because their parameters have changed",
+        help="skip the check of arguments for letters with the source, task and parameter names of a refused letter",
     )
     group.add_argument(
         "--starts-at",

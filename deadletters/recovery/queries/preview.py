@@ -8,6 +8,7 @@ from uuid import UUID
 
 from django.utils.translation import gettext as _
 
+from deadletters.client.messages import SIGNATURE_CHANGED
 from deadletters.models import Disposition, ItemState, RecoveryItem, RecoveryStatus
 from queues.db import fetch_all
 
@@ -22,6 +23,9 @@ WITH items AS MATERIALIZED (
 DESTINATION_SQL = """
 coalesce((SELECT nullif(destination, '') FROM deadletters_recovery_runs WHERE run_id = %(run)s), l.destination)
 """
+SIGNATURE_SQL = "jsonb_build_array(source_table, message_type, metadata -> 'parameters')::text"
+# A refusal that is newer than the snapshot has changed its letter, and the operator may not have seen it.
+IS_REFUSED_SQL = f"l.origin #>> '{{refusal, code}}' = '{SIGNATURE_CHANGED}' AND l.row_version = items.row_version"
 
 
 @dataclass(frozen=True)
@@ -120,6 +124,15 @@ def count_identical_calls(run_id: UUID) -> IdenticalCalls:
                  GROUP BY call_id HAVING count(*) > 1) calls
     """
     return IdenticalCalls(*fetch_all(sql, [run_id])[0])
+
+
+def count_by_refused_signature(run_id: UUID) -> dict[str, int]:
+    """Count the letters with each source, task and parameter names for which a worker has refused one of them."""
+    sql = f"""
+        SELECT {SIGNATURE_SQL}, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         GROUP BY 1 HAVING bool_or({IS_REFUSED_SQL})
+    """  # noqa: S608 - built from constants
+    return dict(query_items(sql, run_id))
 
 
 def count_unsendable(run_id: UUID) -> Unsendable:

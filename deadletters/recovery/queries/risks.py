@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.client.messages import EXPECTED_KEY, SIGNATURE_CHANGED, UNKNOWN_TASK
+from deadletters.client.messages import EXPECTED_KEY, UNKNOWN_TASK
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
@@ -20,7 +20,13 @@ from deadletters.connectors.task_messages import MAX_LINKED_TASKS
 from deadletters.connectors.task_queues import FAILED_ROUTE_SQL, load_routes
 from deadletters.models import RecoveryRun, RecoveryStatus, SourceWorker
 from deadletters.operations.queries import pauses
-from deadletters.recovery.queries.preview import DESTINATION_SQL, TypeCount, query_items
+from deadletters.recovery.queries.preview import (
+    DESTINATION_SQL,
+    IS_REFUSED_SQL,
+    TypeCount,
+    count_by_refused_signature,
+    query_items,
+)
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import BROKER, INBOX, OUTBOX, PERSPECTIVES
 from queues.models import CircuitState, Destination
@@ -119,18 +125,18 @@ def find_expected(run_id: UUID) -> Affected:
 
 def find_task_risks(run_id: UUID) -> dict[str, Affected]:
     """Find, in one scan, letters with linked tasks, an unreadable message, or unnamed or refused arguments."""
-    sql = """
+    sql = f"""
         SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked',
                deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope),
-               CASE WHEN l.origin #>> '{refusal, code}' = %(code)s THEN l.origin #>> '{refusal, text}' END, count(*)
+               CASE WHEN {IS_REFUSED_SQL} THEN l.origin #>> '{{refusal, text}}' END, count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         WHERE l.origin ?| '{linked_tasks, is_unchecked, refusal}' OR l.origin ->> 'message_format' = 'celery'
+         WHERE l.origin ?| '{{linked_tasks, is_unchecked, refusal}}' OR l.origin ->> 'message_format' = 'celery'
          GROUP BY 1, 2, 3, 4 ORDER BY 5, 1, 4
-    """
+    """  # noqa: S608 - built from constants
     names: dict[str, None] = {}  # The rarest come first, because they are the surprising ones.
     refusals: Counter[str] = Counter()
     linked = unchecked = unnamed = 0
-    for text, is_unchecked, is_unnamed, refusal, count in query_items(sql, run_id, code=SIGNATURE_CHANGED):
+    for text, is_unchecked, is_unnamed, refusal, count in query_items(sql, run_id):
         links = json.loads(text or "[]")
         known = [f"{name} ({queue})" if queue else name for name, queue in links if name != UNKNOWN_TASK]
         names |= dict.fromkeys(known)
@@ -139,11 +145,12 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
         unnamed += count if is_unnamed else 0
         if refusal is not None:
             refusals[refusal] += count
+    refused = sum(count_by_refused_signature(run_id).values()) if refusals else 0
     return {
         "linked": Affected(count=linked, names=_shorten([*names], MAX_LINKED_TASKS)),
         "unchecked": Affected(count=unchecked),
         "unnamed": Affected(count=unnamed),
-        "refused": Affected(count=refusals.total(), names=_shorten([*refusals], MAX_NAMES)),
+        "refused": Affected(count=refused, names=_shorten([*refusals], MAX_NAMES)),
     }
 
 

@@ -63,8 +63,9 @@ class StartForm(VersionedActionForm):
     by_position = forms.BooleanField(
         label=_("Recover by position"),
         help_text=_(
-            "Tasks whose arguments a worker has refused get them in the stored order, unchecked. Use this after a "
-            "rename. If a parameter was inserted, values reach the wrong parameters."
+            "Letters with the same source, task and parameter names as a refused letter get their arguments in the "
+            "stored order, unchecked. Read the refusals under “Before you start” first: if a parameter was inserted, "
+            "values reach the wrong parameters."
         ),
         required=False,
     )

@@ -12,10 +12,11 @@ from deadletters.letters.services import recover
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.plan import Plan
 from tests.support import shell
 from tests.support.api import APIClient, get_invalid_fields
 from tests.support.html import get_form_data, get_text, select
-from tests.support.protocol import RemoteWorker, acknowledgement, failure
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
 from tests.support.urls import get_url
 
 TASK = {"message_format": "celery", "parameters": "user, news"}
@@ -26,14 +27,14 @@ def worker(db):
     return RemoteWorker()
 
 
-def claim(worker, user):
-    recover(dead_letter_id=DeadLetter.objects.get().pk, user=user)
+def claim(worker, user, letter=None):
+    recover(dead_letter_id=(letter or DeadLetter.objects.get()).pk, user=user)
     (recovery,) = worker.claim()
     return recovery
 
 
-def refuse(worker, user):
-    recovery = claim(worker, user)
+def refuse(worker, user, letter=None):
+    recovery = claim(worker, user, letter)
     refusal = {"kind": "refusal", "record_id": "1", "code": "signature_changed", "text": "It has changed."}
     worker.send(acknowledgement(recovery), refusal | {"token": recovery["token"], "type": recovery["type"]})
 
@@ -90,20 +91,43 @@ def test_recovery_by_position_is_audited_and_applies_once(client, worker, operat
     assert claim(worker, operator)["headers"][PARAMETERS_HEADER] == "user, news"
 
 
-def test_run_sends_by_position_only_the_letters_whose_refusal_it_shows(client, worker, operator):
-    refused = worker.fail(**TASK)
+def test_run_sends_by_position_the_letters_with_the_signature_of_a_refusal(client, worker, operator):
+    worker.fail(**TASK)
     refuse(worker, operator)
-    other = worker.fail(**TASK, id="other", type="billing.refund")
-    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[refused.pk, other.pk])))
+    worker.fail(**TASK, id="same", body="[[1], {}, {}]")
+    worker.fail(**TASK, id="other task", type="billing.refund")
+    worker.fail(**TASK | {"parameters": "user"}, id="other names", body="[[2], {}, {}]")
+    other_worker = RemoteWorker("shipping")
+    other_worker.fail(**TASK, id="other source")
+    ids = list(DeadLetter.objects.values_list("pk", flat=True))
+    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=ids)))
     client.force_login(operator)
     page = client.get(run.get_absolute_url())
 
-    client.post(get_url("run_start", run), get_form_data(page, "form:has([name=by_position])") | {"by_position": "on"})
+    data = get_form_data(page, "form:has([name=by_position])") | {"by_position": "on", "canary": 0, "in_flight": 1}
+    client.post(get_url("run_start", run), data)
+    has_names = {}
+    for _ in ids:  # One at a time, because sending the first letter removes its refusal.
+        dispatch_runs(5)
+        for each in (worker, other_worker):
+            for recovery in each.claim():
+                has_names[recovery["id"]] = PARAMETERS_HEADER in recovery["headers"]
+                each.send(acknowledgement(recovery), receipt(recovery["token"]))
+
+    assert has_names == {"task-1": False, "same": False, "other task": True, "other names": True, "other source": True}
+    assert "(2 letters)" in get_text(page, "[data-warning=refused]")
+    assert "It has changed." in get_text(page, "[data-warning=refused]")
+
+
+def test_run_does_not_override_a_refusal_that_is_newer_than_its_selection(worker, operator):
+    letters = [worker.fail(**TASK), worker.fail(**TASK, id="same", body="[[1], {}, {}]")]
+    run_id = services.prepare(user=operator, scope=Letters(ids=[letter.pk for letter in letters]))
+    refuse(worker, operator, letters[0])
+
+    services.start(user=operator, run_id=run_id, plan=Plan(by_position=True))
     dispatch_runs(5)
 
-    names = {recovery["id"]: recovery["headers"].get(PARAMETERS_HEADER) for recovery in worker.claim()}
-    assert names == {"task-1": None, "other": "user, news"}
-    assert "It has changed." in get_text(page, "[data-warning=refused]")
+    assert [(each["id"], PARAMETERS_HEADER in each["headers"]) for each in worker.claim()] == [("same", True)]
 
 
 def test_letter_that_was_not_refused_cannot_be_sent_by_position(worker):
