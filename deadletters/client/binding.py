@@ -70,7 +70,7 @@ def bind_call(
         _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied if wrappers else None)
     except SignatureChanged as error:
         change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
-        raise SignatureChanged(f"The task {task.name} {change}. {error}") from None
+        raise SignatureChanged(f"The task {task.name} {change}. {error}{_describe_positions(task, stored)}") from None
     values, moved = [args[index] for index in positions], {name: args[index] for name, index in keywords.items()}
     # A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
     for name, parameter in list(signature.parameters.items())[len(values) :]:
@@ -126,8 +126,19 @@ def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any]) -> dict
     is_map = caller.name == "celery.map"
     calls = [bind_call(task, stored, [row] if is_map else row, {}) for row in kwargs["it"]]
     if any(keywords or (is_map and len(args) != 1) for args, keywords in calls):
-        raise SignatureChanged(f"The task {name} no longer takes ({stored}), and {caller.name} cannot pass keywords.")
+        reason = f"The task {name} no longer takes ({stored}), and {caller.name} cannot pass keywords."
+        raise SignatureChanged(reason + _describe_positions(task, stored))
     return {**kwargs, "it": [args[0] if is_map else args for args, _ in calls]}
+
+
+def _describe_positions(task: Task, stored: str) -> str:
+    """Return a sentence that pairs each stored name with the parameter that now has its position."""
+    current = describe_parameters(task.run)
+    count = max(stored.count(","), current.count(",")) + 1
+    pairs = zip(name_positions(stored, count), name_positions(current, count), strict=True)
+    moves = ", ".join(f"{old} as {new or 'an extra argument'}" for old, new in pairs if old)
+    doubt = ", unless a decorator shifts them" if list(_find_wrappers(task)) else ""
+    return f" By position, the task would get {moves}{doubt}." if moves and stored != current else ""
 
 
 def _arrange(

@@ -175,3 +175,18 @@ def test_row_that_cannot_be_passed_by_position_is_refused(kind, signature):
 
     with pytest.raises(SignatureChanged):
         bind_call(task.app.tasks[step.task], "task, it; row(a, b)", [], step.kwargs)
+
+
+@pytest.mark.parametrize(
+    ("stored", "signature", "expected"),
+    [
+        ("order, amount", "order, currency, amount=0", "order as order, amount as currency."),
+        ("order, amount", "order", "order as order, amount as an extra argument."),
+        ("order, *rest", "order, new=0, *rest", "order as order, *rest as new, *rest as *rest."),
+    ],
+)
+def test_refusal_says_where_each_argument_would_go_by_position(stored, signature, expected):
+    with pytest.raises(SignatureChanged) as refusal:
+        bind_call(create_task(signature), stored, [1, 2], {})
+
+    assert str(refusal.value).endswith(expected)

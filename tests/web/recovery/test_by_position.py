@@ -70,6 +70,7 @@ def test_recovery_by_position_is_audited_and_applies_once(client, worker, operat
     run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[letter.pk])))
 
     if interface == "letter page":
+        assert select(client.get(letter.get_absolute_url()), "[data-refusal] + .letter-toolbar [name=by_position]")
         data = get_form_data(client.get(letter.get_absolute_url()), "form:has([name=by_position])")
         client.post(get_url("letter_recover", letter), data | {"by_position": "on"})
     elif interface == "letter api":
