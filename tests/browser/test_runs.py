@@ -68,3 +68,17 @@ def test_letters_are_patched_after_a_preview(open_page, lead, handlers):
 
     run_to_completion(RecoveryRun.objects.get().pk)
     assert handler.payloads == [{"postcode": 1}]
+
+
+def test_note_that_was_added_on_the_same_page_does_not_stop_a_recovery(open_page, operator, handlers):
+    OrderHandler()
+    dead_letter_messages(1)
+    page = open_page()
+    sign_in(page, "olga", DeadLetter.objects.get().get_absolute_url())
+    page.get_by_label("New note").fill("Fixed.")
+    page.get_by_role("button", name="Add note").click()
+    expect(page.locator("#notes .text")).to_have_text("Fixed.")
+
+    page.get_by_role("button", name="Recover", exact=True).click()
+
+    expect(page.locator(".letter-result")).to_be_visible()

@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
 from deadletters.core.exceptions import add_service_error
+from deadletters.models import Note
 
 
 class ActionForm(forms.Form):
@@ -64,6 +65,23 @@ class VersionedActionForm(ActionForm):
     """An action on one row. Pass `row_version` to the service, which raises `StaleChange` if it is outdated."""
 
     row_version = forms.IntegerField(widget=forms.HiddenInput, min_value=0, max_value=2**31 - 1)
+
+
+class NotedActionForm(ActionForm):
+    """An action that is shown below related notes. A request without `latest_note` is not checked."""
+
+    latest_note = forms.IntegerField(widget=forms.HiddenInput, required=False)
+
+    def set_notes(self, notes: Sequence[Note] | None) -> None:
+        self.initial["latest_note"] = max((note.pk for note in notes or ()), default=0)
+
+    def check_notes(self) -> bool:
+        """Return False, and add a conflict, if a note is newer than the page. Call this on a valid form."""
+        seen, latest = self.cleaned_data["latest_note"], self.initial["latest_note"]
+        if seen is not None and seen < latest:
+            message = _("A note was added after you loaded the page. Nothing was sent. Read the note and try again.")
+            self.add_conflict(message=str(message), latest_note=latest)
+        return not self.errors
 
 
 class SeenField(forms.CharField):

@@ -29,7 +29,7 @@ from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
 from deadletters.payloads.patches import set_arguments
-from deadletters.web.common.forms import ActionForm, SeenField
+from deadletters.web.common.forms import ActionForm, NotedActionForm, SeenField
 from queues.masking.text import mask_text
 
 STATE_COLUMNS = (
@@ -119,7 +119,7 @@ class SendingForm(LetterActionForm):
             self.initial["digest"] = get_digest([self.initial["digest"], latest.pk])
 
 
-class RecoverForm(SendingForm):
+class RecoverForm(SendingForm, NotedActionForm):
     """Recovers a letter. A request without any fields, as a script would send, applies to the current state."""
 
     action = ACTIONS["recover"]
@@ -129,6 +129,10 @@ class RecoverForm(SendingForm):
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
         self.fields["digest"].required = bool(self.data.keys() - {"csrfmiddlewaretoken"})
+        self.set_notes(self.notes)
+
+    def is_valid_and_current(self) -> bool:
+        return super().is_valid_and_current() and self.check_notes()
 
     def clean_by_position(self) -> bool:
         """The refusal may have ended since the page was shown. The worker then checks the call again."""

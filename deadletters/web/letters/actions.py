@@ -31,6 +31,7 @@ from deadletters.web.letters.detail import (
     get_letter_or_404,
     get_notes_context,
     get_permitted_letter,
+    is_recoverable,
     redirect_to_letter,
     render_letter,
 )
@@ -111,11 +112,13 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     status = HTTPStatus.OK
     errors: dict[str, Any] = {}
     try:
-        services.add_note(dead_letter_id=letter.pk, text=text, user=request.user)
+        note = services.add_note(dead_letter_id=letter.pk, text=text, user=request.user)
     except ValidationError as exc:
         status, errors = HTTPStatus.UNPROCESSABLE_ENTITY, {"note_error": error_message(exc), "note_text": text}
     if wants_fragment(request):
         context = get_notes_context(request, letter) | errors
+        if not errors and is_recoverable(letter) and ACTIONS["recover"].is_permitted(request.user, letter):
+            context["added_note"] = note
         return render(request, "deadletters/components/notes.html", context, status=status)
     if errors:
         return render_letter(request, letter, status=status, **errors)

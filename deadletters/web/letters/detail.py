@@ -130,6 +130,10 @@ def get_list_query(request: HttpRequest) -> str:
     return "" if filters is None else f"?{urlencode({LIST_PARAM: filters.query()})}"
 
 
+def is_recoverable(letter: DeadLetter) -> bool:
+    return ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason
+
+
 def get_notes_context(request: HttpRequest, letter: DeadLetter) -> dict[str, Any]:
     """Return the context of `components/notes.html`."""
     return {
@@ -194,7 +198,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "commands": cli_hints.for_letter(request, letter),
         "replay": cli_hints.for_replay(letter, contents),
         "actions": ACTIONS,
-        "is_recoverable": ACTIONS["recover"].applies_to(letter) and not letter.unrecoverable_reason,
+        "is_recoverable": is_recoverable(letter),
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
         "recover_form": RecoverForm(letter, user=request.user),
         "triage_forms": _get_triage_forms(request, letter, now),

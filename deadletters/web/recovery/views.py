@@ -128,12 +128,13 @@ def preview(request: HttpRequest, run_id: UUID) -> HttpResponse:
 @require_permission(permissions.RECOVER)
 @require_POST
 def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
-    """Start a run. Answers 409 if it has been started, discarded or given another patch since the review."""
+    """Start a run. Answers 409 if it has been started, discarded or given a patch or a note since the review."""
     run = get_object_or_404(RecoveryRun, pk=run_id)
     if not run.awaits_start:
         return _render_state_conflict(request, run)
     form = StartForm(request.POST, letter_count=runs.count_waiting(run_id), sources=run.sources or ())
-    if form.is_valid():
+    form.set_notes(load_notes(run))
+    if form.is_valid() and form.check_notes():
         try:
             services.start(
                 user=request.user,
@@ -252,6 +253,7 @@ def _render_run(
     context["form"] = form or StartForm(
         initial={"row_version": run.row_version}, letter_count=waiting, sources=run.sources or ()
     )
+    context["form"].set_notes(context["related_notes"])
     if with_preview or waiting <= MAX_INLINE_PREVIEW:
         context |= _get_preview(run)
     if run.patch:

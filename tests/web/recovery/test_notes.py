@@ -75,17 +75,18 @@ def test_newer_notes_do_not_hide_the_note_of_another_target(page, monkeypatch):
 
 
 @pytest.mark.parametrize("is_own", [False, True])
-def test_colleagues_note_on_a_stale_page_is_a_conflict(page, operator, is_own):
+@pytest.mark.parametrize("view", ["letter_recover", "run_start"])
+def test_note_that_is_newer_than_the_page_is_a_conflict_once(page, operator, view, is_own):
     letter = create_customer_letter()
-    url = get_url("letter_recover", letter.pk)
-    data = get_form_data(page.get(letter.get_absolute_url()), f"form[action='{url}']")
+    target = letter if view == "letter_recover" else create_run([letter])
+    url = get_url(view, target.pk)
+    data = get_form_data(page.get(target.get_absolute_url()), f"form[action='{url}']")
     Note.objects.create(group=get_letter_group(letter), text="Wait.", author=operator.username if is_own else "ann")
 
-    response = page.post(url, data, follow=True)
+    response = page.post(url, data)
 
-    assert get_notes(response) == ["Wait."]
-    letter.refresh_from_db()
-    assert letter.recovery_status == (RecoveryStatus.RECOVERING if is_own else RecoveryStatus.PENDING)
+    assert (response.status_code, get_notes(response)) == (409, ["Wait."])
+    assert page.post(url, get_form_data(response, f"form[action='{url}']")).status_code == 302
 
 
 def test_editor_shows_notes(admin_client):
