@@ -39,6 +39,11 @@ UNNAMED_NOTICE = gettext_noop(
     "Some arguments have no names, for example because a decorator does not use functools.wraps. They are not masked "
     "by name, and no worker can check them. Make sure that the task still takes them in the same order."
 )
+WAITING_NOTICE = gettext_noop(
+    "Nobody consumes the queue “%(queue)s”. The recovery continues when a consumer starts, even if you hold or give up "
+    "the letter. Otherwise it times out, after an hour unless a run sent it, and you can then choose another "
+    "destination. A message that has already reached the queue stays there."
+)
 
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
 _OBSOLETE_WARNING = re.compile('^Recovery sends this message to "|", but the configured destination is "')
@@ -139,12 +144,16 @@ def get_notices(letter: DeadLetter) -> list[str]:
     """Return masked sentences about sending a letter now. Unlike warnings, they do not stop automatic recovery."""
     if not (letter.origin and letter.destination and (connector := load_all_connectors().get(letter.source_table))):
         return []
-    notices = []
+    notices, is_recovering = [], letter.recovery_status == RecoveryStatus.RECOVERING
     try:
         if connector.find_unconsumed([letter.destination]):
-            notices.append(_("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination."))
+            advice = _("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination.")
+            notices.append(_(WAITING_NOTICE) if is_recovering else advice)
     except ConnectorError:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
+    notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]
+    if is_recovering:
+        return notices
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
     if letter.is_celery_task and workers.exclude(checks__contains=["signature"]).exists():
         notices.append(_("A worker's client is too old to check whether the task's parameters or route have changed."))
@@ -158,4 +167,4 @@ def get_notices(letter: DeadLetter) -> list[str]:
         notices.append(_(UNNAMED_NOTICE))
     if connector.uses_default_exchange and keeps_routing_key:
         notices.append(_(DEFAULT_EXCHANGE_NOTICE))
-    return [notice % {"queue": mask_text(letter.destination)} for notice in notices]
+    return notices

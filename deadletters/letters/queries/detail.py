@@ -77,6 +77,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
 
 def get_notices(letter: DeadLetter) -> dict[str, Any]:
     """Return the masked `notices` about recovering a letter now, and the `new_route` of its task or None."""
+    if letter.recovery_status == RecoveryStatus.RECOVERING:
+        return {"notices": destinations.get_notices(letter), "new_route": None}
     if not (letter.is_routable and ACTIONS["recover"].applies_to(letter)):
         return {"notices": [], "new_route": None}
     new_route = task_queues.find_new_route(letter) if letter.is_celery_task else None

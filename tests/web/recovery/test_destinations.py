@@ -16,7 +16,8 @@ from queues.models import OutboxMessage
 from tests.support.api import APIClient, get_invalid_fields
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_letter, create_user
-from tests.support.html import get_form_data, get_text
+from tests.support.html import get_form_data, get_text, select
+from tests.support.protocol import RemoteWorker
 from tests.support.runs import SINGLE_BATCH, reason_counts, start_run
 from tests.support.urls import get_url
 
@@ -193,3 +194,16 @@ def test_api_chooses_a_destination(configure):
     assert APIClient("Operators").post(path, {"destination": "big"}).status_code == 403
     assert api.post(path, {"destination": "big"}).status_code == 202
     assert get_sent() == ["big"]
+
+
+@pytest.mark.parametrize("is_consumed", [False, True])
+def test_recovering_letter_warns_while_nobody_consumes_its_queue(admin_client, lea, is_consumed):
+    worker = RemoteWorker()
+    letter = worker.fail(message_format="celery")
+    worker.beat(destinations=[letter.destination if is_consumed else "other"])
+    assert services.recover(dead_letter_id=letter.pk, user=lea).is_sent
+
+    response = admin_client.get(letter.get_absolute_url())
+
+    assert len(select(response, "[data-destination-notice]")) == (0 if is_consumed else 1)
+    assert not select(response, "[data-destination] a")
