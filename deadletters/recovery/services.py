@@ -172,7 +172,9 @@ def start(
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
         authorize(user, permissions.TRIAGE, sources=run.sources)
-        _check_receipts(run)
+        if sources := describe_unconfirmed_calls(run):
+            problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
+            raise field_error("duplicates", problem % {"sources": sources})
     if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
         raise field_error("wait_seconds", refusal)
     waiting = runs.count_waiting(run_id)
@@ -265,15 +267,14 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
     _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent}, reason)
 
 
-def _check_receipts(run: RecoveryRun) -> None:
-    """Refuse to send only the newest of identical calls if nothing would confirm its success."""
+def describe_unconfirmed_calls(run: RecoveryRun) -> str:
+    """Name the sources in which nothing would confirm the success of a run's calls, or return "" if there are none."""
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
     letters = DeadLetter.objects.filter(
         pk__in=calls, source_table__in=probes.find_unconfirmed_sources(run.sources or ())
     )
-    if sources := sorted(letters.values_list("source_table", flat=True).order_by().distinct()):
-        problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
-        raise field_error("duplicates", problem % {"sources": describe_sources(sources)})
+    sources = sorted(letters.values_list("source_table", flat=True).order_by().distinct())
+    return describe_sources(sources) if sources else ""
 
 
 def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: Any) -> RecoveryRun:

@@ -249,6 +249,7 @@ def _render_run(
 
     waiting = context["progress"].waiting
     context["related_notes"] = load_notes(run)  # Never deferred, because the button is shown at once.
+    context["unconfirmed_sources"] = services.describe_unconfirmed_calls(run)
     context["growth"] = dict(request.session.get(GROWTH_KEY, [])).get(str(run.pk))
     context["form"] = form or StartForm(
         initial={"row_version": run.row_version}, letter_count=waiting, sources=run.sources or ()

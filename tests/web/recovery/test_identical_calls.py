@@ -306,6 +306,7 @@ def test_sending_only_the_newest_is_refused_for_calls_without_receipts(page, set
 
     assert get_run(run.pk).awaits_start is is_call
     assert bool(select(response.text, "#start_duplicates_error")) is is_call
+    assert bool(select(page.get(run.get_absolute_url()), "[data-no-receipts]")) is is_call
 
 
 def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_probe(worker, operator):
