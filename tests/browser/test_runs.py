@@ -5,11 +5,14 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+from deadletters.filters.selection import Letters
 from deadletters.groups import rollup
 from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.services import prepare
 from queues import send
 from tests.support.browser import find_accessibility_problems, sign_in
+from tests.support.protocol import RemoteWorker
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, run_to_completion
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -82,3 +85,20 @@ def test_note_that_was_added_on_the_same_page_does_not_stop_a_recovery(open_page
     page.get_by_role("button", name="Recover", exact=True).click()
 
     expect(page.locator(".letter-result")).to_be_visible()
+
+
+def test_buttons_of_a_review_do_not_break_words_on_a_phone(open_page, lead):
+    run = RecoveryRun.objects.get(pk=prepare(user=lead, scope=Letters(ids=[RemoteWorker().fail().pk])))
+    page = open_page(viewport={"width": 390, "height": 800})
+    sign_in(page, "lea", run.get_absolute_url())
+
+    lines = page.get_by_role("link", name="Choose destination").evaluate(
+        """link => {
+            const range = new Range(), text = link.firstChild, start = text.data.indexOf("destination");
+            range.setStart(text, start);
+            range.setEnd(text, start + "destination".length);
+            return range.getClientRects().length;
+        }"""
+    )
+
+    assert lines == 1
