@@ -36,8 +36,8 @@ DEFAULT_EXCHANGE_NOTICE = gettext_noop(
     "publishing to the exchange and routing key of the delivery, that retry is lost."
 )
 UNNAMED_NOTICE = gettext_noop(
-    "Some arguments have no names, for example because a decorator does not use functools.wraps. They are not masked "
-    "by name, and no worker can check them. Make sure that the task still takes them in the same order."
+    "The names of some arguments were not recorded when the task failed. These arguments are not masked by name, and "
+    "no worker can check them. Make sure that the task still takes them in the same order."
 )
 WAITING_NOTICE = gettext_noop(
     "Nobody consumes the queue “%(queue)s”. The recovery continues when a consumer starts, even if you hold or give up "

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -133,7 +133,7 @@ def choose_destination(
     """
     actor = authorize_letter(user, ACTIONS["edit"].permission, dead_letter_id)
     letter = _lock_letter(dead_letter_id, row_version)
-    ACTIONS["edit"].check_status(letter)
+    replace(ACTIONS["edit"], label=_("Choose destination")).check_status(letter)
     if destination:
         if not letter.is_routable:
             raise field_error("destination", _("cannot be chosen for this letter"))

@@ -66,7 +66,7 @@ class IdenticalCalls:
         numbers = {"letters": f"{self.letters:,}", "calls": f"{self.calls:,}"}
         if self.calls == 1:
             return _("%(letters)s letters are the same call") % numbers
-        return _("%(letters)s letters are the same call as another: %(calls)s different calls") % numbers
+        return _("%(letters)s letters are copies of %(calls)s calls") % numbers
 
 
 def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[tuple[Any, ...]]:

@@ -207,3 +207,11 @@ def test_recovering_letter_warns_while_nobody_consumes_its_queue(admin_client, l
 
     assert len(select(response, "[data-destination-notice]")) == (0 if is_consumed else 1)
     assert not select(response, "[data-destination] a")
+
+
+def test_refused_choice_names_the_action(lea):
+    letter = RemoteWorker().fail()
+    services.recover(dead_letter_id=letter.pk, user=lea)
+
+    with pytest.raises(ValidationError, match="Choose destination"):
+        services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="")
