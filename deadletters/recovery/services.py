@@ -5,6 +5,7 @@ entry in one transaction. It raises `PermissionDenied`, `RecoveryRun.DoesNotExis
 "state" if the run's state does not allow the action.
 """
 
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -171,7 +172,9 @@ def start(
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
     if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
         authorize(user, permissions.TRIAGE, sources=run.sources)
-        _check_receipts(run)
+        if sources := describe_unconfirmed_calls(run):
+            problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
+            raise field_error("duplicates", problem % {"sources": sources})
     if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
         raise field_error("wait_seconds", refusal)
     waiting = runs.count_waiting(run_id)
@@ -186,6 +189,8 @@ def start(
         text = " ".join([message, *map(mask_text, run.warnings)])
         raise ValidationError({"acknowledge_warnings": ValidationError(text, code="has_warnings")})
 
+    if plan.by_position:
+        plan = replace(plan, refused_signatures=list(preview.count_by_refused_signature(run_id)))
     reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
     store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=reason)
     details = {"plan": plan.as_json(), "letters": waiting}
@@ -262,15 +267,14 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
     _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent}, reason)
 
 
-def _check_receipts(run: RecoveryRun) -> None:
-    """Refuse to send only the newest of identical calls if nothing would confirm its success."""
+def describe_unconfirmed_calls(run: RecoveryRun) -> str:
+    """Name the sources in which nothing would confirm the success of a run's calls, or return "" if there are none."""
     calls = run.items.filter(state=ItemState.WAITING, call_id__isnull=False).values("dead_letter_id")
     letters = DeadLetter.objects.filter(
         pk__in=calls, source_table__in=probes.find_unconfirmed_sources(run.sources or ())
     )
-    if sources := sorted(letters.values_list("source_table", flat=True).order_by().distinct()):
-        problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
-        raise field_error("duplicates", problem % {"sources": describe_sources(sources)})
+    sources = sorted(letters.values_list("source_table", flat=True).order_by().distinct())
+    return describe_sources(sources) if sources else ""
 
 
 def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: Any) -> RecoveryRun:

@@ -13,7 +13,7 @@ from deadletters.payloads.patches import Patch
 from deadletters.recovery import plan, probes
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.progress import format_duration
-from deadletters.web.common.forms import VersionedActionForm
+from deadletters.web.common.forms import NotedActionForm, VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
 """To start a larger run, the user has to type its number of letters."""
@@ -37,7 +37,7 @@ PRESET_DESCRIPTIONS = {
 }
 
 
-class StartForm(VersionedActionForm):
+class StartForm(VersionedActionForm, NotedActionForm):
     """A preset, and advanced fields that override it unless they are blank."""
 
     preset = forms.ChoiceField(
@@ -63,8 +63,9 @@ class StartForm(VersionedActionForm):
     by_position = forms.BooleanField(
         label=_("Recover by position"),
         help_text=_(
-            "Tasks whose arguments a worker has refused get them in the stored order, unchecked. Use this after a "
-            "rename. If a parameter was inserted, values reach the wrong parameters."
+            "Letters with the same source, task and parameter names as a refused letter get their arguments in the "
+            "stored order, unchecked. Read the refusals under “Before you start” first: if a parameter was inserted, "
+            "values reach the wrong parameters."
         ),
         required=False,
     )
