@@ -3,12 +3,16 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from deadletters.alerts.channels import DELIVERED
+from django.db.models import Value
+from django.db.models.functions import Coalesce
+
+from deadletters.alerts.channels import DELIVERED, DESTINATION_PREFIX
 from deadletters.audit.log import has_recorded
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.workers import has_workers
 from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, SourceWorker
+from queues.models import OutboxMessage
 
 SETUP_PERIOD = timedelta(days=3)
 """An installation whose first failure is older than this is established, even if it has never sent an alert."""
@@ -24,6 +28,7 @@ class Setup:
     has_alerted: bool
     has_alert_rule: bool
     has_channel: bool
+    has_failing_channel: bool
     has_retention: bool
 
     @property
@@ -38,6 +43,9 @@ def get_setup(now: datetime) -> Setup:
     # An import of a source with workers succeeds even if it has none.
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
+    notifications = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(  # As in the index.
+        lane__in=[DESTINATION_PREFIX + name for name in conf().alert_channels], stream_id=None, processed_at=None
+    )
     return Setup(
         is_established=is_established,
         has_source=has_failure or SourceWorker.objects.exists() or imports.exists(),
@@ -45,5 +53,6 @@ def get_setup(now: datetime) -> Setup:
         has_alerted=has_recorded(DELIVERED),
         has_alert_rule=AlertRule.objects.filter(is_enabled=True, channel__in=list(conf().alert_channels)).exists(),
         has_channel=bool(conf().alert_channels),
+        has_failing_channel=notifications.filter(error__isnull=False).exists(),
         has_retention=bool(conf().retention_days),
     )

@@ -15,6 +15,8 @@ from deadletters.alerts.services import build_notification
 from deadletters.models import AlertRule
 from tests.support.notifications import receive_mail, receive_webhooks
 
+pytestmark = pytest.mark.django_db  # The first delivery is audited.
+
 LINK = "https://shop.example/groups/1/?source=billing"
 ATTACKS = [
     "@everyone", "<@123>", "<!channel>", "<at>bob</at>", "~town-square", "#general", "&#64;here", "[a](//evil)",

@@ -95,3 +95,15 @@ def test_a_lead_is_reminded_unless_a_rule_can_notify(lead, settings, fields, sho
     AlertRule.objects.create(**{"name": "On call", "kind": "new_group", "channel": "hook", **fields})
 
     assert list_shown(lead) == shown
+
+
+def test_a_lead_is_warned_while_a_channel_refuses_a_notification(lead, settings):
+    with receive_webhooks() as (url, _received):
+        settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"hook": f"{url}/broken"}}
+        channels.enqueue("hook", channels.Notification(title="New error", body="Declined"))
+        assert not select(lead.get(OVERVIEW), "#failing-alerts")
+
+        drain("wh_outbox")
+
+    (link,) = get_links(lead.get(OVERVIEW), "#failing-alerts a")
+    assert lead.get(link).status_code == 200
