@@ -1,6 +1,7 @@
-"""Each process of the stand-alone product loads only what it needs."""
+"""What the processes of the stand-alone product load, check and log when they start."""
 
 import os
+import secrets
 import subprocess
 import sys
 
@@ -39,3 +40,13 @@ def test_launcher_does_not_load_the_web_server_or_the_orm():
 
     assert "deadletters.standalone.run" in modules
     assert not modules & {"django.db", "granian"}
+
+
+def test_debug_log_does_not_quote_the_alert_url():
+    secret = secrets.token_hex()
+    send = "from deadletters.alerts import channels as c; c.send('default', c.Notification(title='Hi', body='Hi'))"
+    url = f"json://127.0.0.1:1/{secret}?+X-Key={secret}"
+
+    result = run_python(f"{START_WORKER}; {send}", DEADLETTERS_ALERT_URL=url, DEADLETTERS_LOG_LEVEL="debug")
+
+    assert ("AlertNotSent" in result.stderr, secret in result.stderr) == (True, False)
