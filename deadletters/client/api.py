@@ -127,7 +127,9 @@ class API:
                 seconds = read_seconds(response.headers.get("Retry-After"), default=1)
                 return DashboardBusy("The dashboard is busy.", retry_seconds=seconds * random.uniform(0.5, 1))  # noqa: S311
             case HTTPStatus.UNAUTHORIZED:
-                message = f"The dashboard at {self.url} does not accept DEADLETTERS_TOKEN. It may have been revoked."
+                message = (
+                    f"The dashboard at {self.url} does not accept DEADLETTERS_TOKEN. It may be mistyped or revoked."
+                )
                 return TokenRefused(message, is_permanent=True)
             case code if 300 <= code < 400:
                 location = excerpt(response.headers.get("Location", "").partition("?")[0], 200)

@@ -306,7 +306,7 @@ class Capture:
             yield (
                 f"The spool {self.spool.directory} is temporary. Failures that wait there during an outage are lost "
                 "if the host restarts or its container is replaced. Set DEADLETTERS_SPOOL_DIR (for a connector, the "
-                "spool_dir option) to a directory that outlives the worker."
+                "spool_dir option) to a directory that outlives the worker. In a container, that needs a volume."
             )
         for directory in self.uncertain_spools:
             yield UNCERTAIN_SPOOL_WARNING % (directory, self.spool.directory)

@@ -78,4 +78,5 @@ def _run(program: Path, url: str, *arguments: str) -> None:
     result = subprocess.run(command, env=environment, capture_output=True, text=True, errors="replace", check=False)
     if result.returncode:
         error = result.stderr.strip().partition("\n")[0] or f"{program.name} exited with code {result.returncode}"
-        raise StartupError(f"Nothing was changed. {error}")
+        hint = "The database must be empty. " if "already exists" in error else ""
+        raise StartupError(f"Nothing was changed. {hint}{error}")

@@ -77,7 +77,7 @@ def manage(arguments: Sequence[str]) -> None:
 
 def _require(*variables: str) -> None:
     if missing := [name for name in variables if not env.text(name)]:
-        raise StartupError(f"Set {', '.join(missing)}, or use `deadletters run` to run everything on this machine.")
+        raise StartupError(f"Set {' and '.join(missing)}, or use `deadletters run` to run everything on this machine.")
 
 
 def _exec_celery(*arguments: str) -> None:

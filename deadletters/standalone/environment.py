@@ -5,10 +5,12 @@ import json
 import os
 import socket
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
+from difflib import get_close_matches
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import urlsplit
 
 import environ
@@ -17,6 +19,7 @@ from django.core.exceptions import ImproperlyConfigured
 from deadletters.common.connections import get_database_options
 from deadletters.standalone.embedded.exceptions import StartupError
 
+PREFIX = "DEADLETTERS_"
 TRUE = ("1", "on", "true", "yes")
 FALSE = ("0", "off", "false", "no", "")
 MIN_SECRET_KEY_LENGTH = 50
@@ -33,11 +36,22 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
     A value can also be read from the file named by `<VARIABLE>_FILE`.
     """
 
+    known_names: ClassVar[set[str]] = {"BIND", "PORT", "CACHE_DIR", "POSTGRES_VERSION", "THIRD_PARTY_SERVERS"}
+    """Without the prefix: the launcher's variables, and those that this process has read."""
+
     def get_value(self, var: str, *args: Any, **kwargs: Any) -> Any:
+        self.known_names.add(var.removeprefix(PREFIX))
         try:
             return super().get_value(var, *args, **kwargs)
         except (ImproperlyConfigured, OSError, UnicodeError, ValueError) as exc:
             raise SystemExit(f"{var}: {exc}") from None
+
+    def find_misspelt(self) -> Iterator[tuple[str, str]]:
+        """Yield each unknown variable that resembles a known one, and the name of that one."""
+        for variable in sorted(variable for variable in os.environ if variable.startswith(PREFIX)):
+            name = variable.removeprefix(PREFIX).removesuffix("_FILE")
+            if name not in self.known_names and (similar := get_close_matches(name, self.known_names, cutoff=0.78)):
+                yield variable, PREFIX + similar[0]
 
     def text(self, var: str, default: str = "") -> str:
         """Return a string with surrounding whitespace removed."""

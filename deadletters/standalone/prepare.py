@@ -65,6 +65,8 @@ def main() -> int:
             raise
         sys.stderr.write(f"{path_error(Path(exc.filename or settings.DATA_DIR), exc)}\n")
         return 1
+    for name, similar in env.find_misspelt():  # Only a warning, because a configuration file can use any variable.
+        sys.stderr.write(f"Warning: {name} is not a setting. Did you mean {similar}?\n")
     sys.stdout.write(json.dumps({"password": password, "time_limit": get_longest_time_limit()}) + "\n")
     return 0
 

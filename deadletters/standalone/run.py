@@ -27,6 +27,7 @@ from deadletters.standalone.environment import (
     ADMIN_USERNAME,
     DEFAULT_PORT,
     check_port,
+    database_settings,
     env,
     get_bind_address,
     get_external_broker_url,
@@ -60,7 +61,9 @@ def run() -> int:
             password, time_limit = _prepare(environment)
             for server in services.servers():
                 _log(f"Using {server.program}.")
-            if not database and is_temporary(paths.data):
+            if database:
+                _log(f"Using the database {database_settings(database)['NAME']} at DATABASE_URL.")
+            elif is_temporary(paths.data):
                 _log(
                     f"Warning: the database in {paths.data} is on a temporary disk, and is lost if the machine "
                     "restarts or the container is replaced. To keep it, put DEADLETTERS_DATA_DIR on a volume."

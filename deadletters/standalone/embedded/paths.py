@@ -138,7 +138,9 @@ def make_data_dir(data: Path) -> Path:
 def check_free_space(data: Path) -> None:
     """Raise StartupError if the data directory's disk is too full to start a process."""
     if (free := shutil.disk_usage(data).free // 10**6) < MIN_FREE_MEGABYTES:
-        raise StartupError(f"The disk containing {data} is full: {free} MB are free, of {MIN_FREE_MEGABYTES} needed.")
+        raise StartupError(
+            f"The disk containing {data} is full: it has {free} MB free, and needs {MIN_FREE_MEGABYTES}."
+        )
 
 
 def get_or_create_secret(path: Path, generate: Callable[[], str] = secrets.token_urlsafe) -> str:

@@ -273,12 +273,18 @@ def test_run_refuses_a_full_disk(shared_tmp: Path) -> None:
 
 
 @pytest.mark.slow
-def test_run_names_a_removed_setting_and_lets_a_handler_finish(start: Starter, shared_tmp: Path, monkeypatch) -> None:
+def test_run_names_wrong_settings_and_lets_a_handler_finish(start: Starter, shared_tmp: Path, monkeypatch) -> None:
     (shared_tmp / "slow").mkdir()
     (shared_tmp / "slow" / "handlers.py").write_text(SLOW_HANDLER)
     monkeypatch.chdir(shared_tmp)
-    process = start("run", DEADLETTERS_APPS="slow", DEADLETTERS_QUEUES='{"CLAIM_BATCH": 5}')
-    assert "CLAIM_BATCH" in wait_for_start(process).string
+    process = start(
+        "run",
+        DEADLETTERS_APPS="slow",
+        DEADLETTERS_QUEUES='{"CLAIM_BATCH": 5}',
+        DEADLETTERS_ALERTS_URL="json://localhost",
+    )
+    output = wait_for_start(process).string
+    assert ("CLAIM_BATCH" in output, re.findall(r"Did you mean (\w+)", output)) == (True, ["DEADLETTERS_ALERT_URL"])
     read_output(start("manage", "shell", "-c", "import queues; queues.send('slow.Work', {})", DEADLETTERS_APPS="slow"))
     wait_until((shared_tmp / "started").exists, "the handler runs")
 
@@ -317,7 +323,7 @@ def test_restore_fills_only_an_empty_database(start: Starter, shared_tmp: Path) 
     assert (code, "after-restore" in output) == (0, True)
     output, code = finish("restore", str(dump), **other)
 
-    assert (code, output.count("\n"), "already exists" in output) == (1, 1, True)
+    assert (code, output.count("\n"), "must be empty" in output) == (1, 1, True)
     assert finish(*psql, "TABLE sample", **other) == ("42\n", 0)
 
 
