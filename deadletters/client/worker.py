@@ -68,8 +68,8 @@ STILL_QUEUED_WARNING = (
 )
 UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
 SIGNATURE_REFUSAL = (
-    "{} Recover by position only if the arguments are already in the right order. Otherwise change the task, or edit "
-    "the arguments: a new argument must be given as a keyword."
+    "{} Recover by position only if the arguments are already right, also for every other step of a workflow. "
+    "Otherwise change the task, or edit the arguments: a new argument must be given as a keyword."
 )
 UNREGISTERED_REFUSAL = (
     "The worker has no task named {}. If the task was renamed, register it under its old name too. If it has moved "

@@ -180,9 +180,9 @@ def test_row_that_cannot_be_passed_by_position_is_refused(kind, signature):
 @pytest.mark.parametrize(
     ("stored", "signature", "expected"),
     [
-        ("order, amount", "order, currency, amount=0", "order as order, amount as currency."),
-        ("order, amount", "order", "order as order, amount as an extra argument."),
-        ("order, *rest", "order, new=0, *rest", "order as order, *rest as new, *rest as *rest."),
+        ("order, amount", "order, currency, amount=0", "would get amount as currency."),
+        ("order, amount", "order", "would get amount as an extra argument."),
+        ("order, *rest", "order, new=0, *rest", "would get *rest as new."),
     ],
 )
 def test_refusal_says_where_each_argument_would_go_by_position(stored, signature, expected):
@@ -190,3 +190,10 @@ def test_refusal_says_where_each_argument_would_go_by_position(stored, signature
         bind_call(create_task(signature), stored, [1, 2], {})
 
     assert str(refusal.value).endswith(expected)
+
+
+def test_refusal_does_not_promise_to_rename_a_keyword():
+    with pytest.raises(SignatureChanged) as refusal:
+        bind_call(create_task("user, mail=False, **options"), "user, news", [7], {"news": True})
+
+    assert str(refusal.value).endswith("no argument would move. Keywords keep their old names.")
