@@ -41,7 +41,7 @@ UNNAMED_NOTICE = gettext_noop(
 )
 WAITING_NOTICE = gettext_noop(
     "Nobody consumes the queue “%(queue)s”. The recovery continues when a consumer starts, even if you hold or give up "
-    "the letter. Otherwise it times out, after an hour unless a run sent it, and you can then choose another "
+    "the letter. Otherwise it times out after an hour, or at its run's deadline. You can then choose another "
     "destination. A message that has already reached the queue stays there."
 )
 
@@ -152,8 +152,6 @@ def get_notices(letter: DeadLetter) -> list[str]:
     except ConnectorError:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
     notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]
-    if is_recovering:
-        return notices
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
     if letter.is_celery_task and workers.exclude(checks__contains=["signature"]).exists():
         notices.append(_("A worker's client is too old to check whether the task's parameters or route have changed."))

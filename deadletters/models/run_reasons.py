@@ -63,7 +63,7 @@ class ItemReason(models.TextChoices):
     GONE = "gone", _("the letter was deleted")
     PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
-    REFUSED = "refused", _("either it was refused and did not run, or it may have run; its page says which")
+    REFUSED = "refused", _("the recovery was refused or interrupted; the letter's page says whether it may have run")
     NO_RECEIPT = "no_receipt", _("the message was redelivered, but its consumer sent no receipt")
     LOGGED_ERROR = "logged_error", _("the task logged an error and returned, which this run accepts")
     WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")

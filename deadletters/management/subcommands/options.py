@@ -143,7 +143,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
         "--by-position",
         action="store_true",
         default=None,
-        help="skip the check of arguments for letters with the source, task and parameter names of a refused letter",
+        help="override a worker's refusal of a task's arguments, for every letter with the same task and parameters",
     )
     group.add_argument(
         "--starts-at",

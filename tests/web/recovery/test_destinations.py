@@ -205,7 +205,9 @@ def test_recovering_letter_warns_while_nobody_consumes_its_queue(admin_client, l
 
     response = admin_client.get(letter.get_absolute_url())
 
-    assert len(select(response, "[data-destination-notice]")) == (0 if is_consumed else 1)
+    notices = [notice.text for notice in select(response, "[data-destination-notice]")]
+    assert any("Nobody consumes" in text for text in notices) is not is_consumed
+    assert any("too old" in text for text in notices)  # `dead_letters recover` prints these after it has sent.
     assert not select(response, "[data-destination] a")
 
 
