@@ -4,14 +4,16 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from django.db.models import Value
-from django.db.models.functions import Coalesce
+from django.db.models.functions import Coalesce, Left
 
 from deadletters.alerts.channels import DELIVERED, DESTINATION_PREFIX
 from deadletters.audit.log import has_recorded
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.workers import has_workers
-from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, SourceWorker
+from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, SourceWorker
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.models.letters import TYPE_PREFIX
 from queues.models import OutboxMessage
 
 SETUP_PERIOD = timedelta(days=3)
@@ -43,8 +45,14 @@ def get_setup(now: datetime) -> Setup:
     # An import of a source with workers succeeds even if it has none.
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
-    notifications = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(  # As in the index.
+    # Both aliases are the indexed expressions. A notification becomes a letter after its last attempt.
+    notifications = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
         lane__in=[DESTINATION_PREFIX + name for name in conf().alert_channels], stream_id=None, processed_at=None
+    )
+    undelivered = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(
+        prefix=ALERT_MESSAGE_TYPE,
+        message_type=ALERT_MESSAGE_TYPE,
+        recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD],
     )
     return Setup(
         is_established=is_established,
@@ -53,6 +61,6 @@ def get_setup(now: datetime) -> Setup:
         has_alerted=has_recorded(DELIVERED),
         has_alert_rule=AlertRule.objects.filter(is_enabled=True, channel__in=list(conf().alert_channels)).exists(),
         has_channel=bool(conf().alert_channels),
-        has_failing_channel=notifications.filter(error__isnull=False).exists(),
+        has_failing_channel=notifications.filter(error__isnull=False).exists() or undelivered.exists(),
         has_retention=bool(conf().retention_days),
     )

@@ -5,7 +5,7 @@ from django.utils import timezone
 
 from deadletters.alerts import channels
 from deadletters.groups import rollup
-from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RemoteSource
+from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, RemoteSource
 from deadletters.reports.setup import SETUP_PERIOD
 from queues.testing import drain
 from tests.support.connectors import configure_memory_connector, create_worker
@@ -105,5 +105,11 @@ def test_a_lead_is_warned_while_a_channel_refuses_a_notification(lead, settings)
 
         drain("wh_outbox")
 
-    (link,) = get_links(lead.get(OVERVIEW), "#failing-alerts a")
-    assert lead.get(link).status_code == 200
+    assert [lead.get(link).status_code for link in get_links(lead.get(OVERVIEW), "#failing-alerts a")] == [200, 200]
+
+
+@pytest.mark.parametrize(("status", "is_shown"), [(RecoveryStatus.PENDING, True), (RecoveryStatus.RECOVERED, False)])
+def test_the_warning_lasts_while_a_notification_is_an_open_letter(lead, status, is_shown):
+    create_letter(message_type="deadletters.Alert", status=status)
+
+    assert bool(select(lead.get(OVERVIEW), "#failing-alerts")) is is_shown
