@@ -36,11 +36,13 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
     A value can also be read from the file named by `<VARIABLE>_FILE`.
     """
 
-    known_names: ClassVar[set[str]] = {"BIND", "PORT", "CACHE_DIR", "POSTGRES_VERSION", "THIRD_PARTY_SERVERS"}
-    """Without the prefix: the launcher's variables, and those that this process has read."""
+    known_variables: ClassVar[set[str]] = {
+        PREFIX + name for name in ("BIND", "PORT", "CACHE_DIR", "POSTGRES_VERSION", "THIRD_PARTY_SERVERS")
+    }
+    """The launcher's variables, and those that this process has read."""
 
     def get_value(self, var: str, *args: Any, **kwargs: Any) -> Any:
-        self.known_names.add(var.removeprefix(PREFIX))
+        self.known_variables.add(var)
         try:
             return super().get_value(var, *args, **kwargs)
         except (ImproperlyConfigured, OSError, UnicodeError, ValueError) as exc:
@@ -48,10 +50,11 @@ class Environment(environ.FileAwareEnv):  # type: ignore[misc]
 
     def find_misspelt(self) -> Iterator[tuple[str, str]]:
         """Yield each unknown variable that resembles a known one, and the name of that one."""
+        known = {variable.removeprefix(PREFIX): variable for variable in self.known_variables}
         for variable in sorted(variable for variable in os.environ if variable.startswith(PREFIX)):
-            name = variable.removeprefix(PREFIX).removesuffix("_FILE")
-            if name not in self.known_names and (similar := get_close_matches(name, self.known_names, cutoff=0.78)):
-                yield variable, PREFIX + similar[0]
+            similar = get_close_matches(variable.removeprefix(PREFIX).removesuffix("_FILE"), known, cutoff=0.78)
+            if similar and variable.removesuffix("_FILE") not in self.known_variables:
+                yield variable, known[similar[0]]
 
     def text(self, var: str, default: str = "") -> str:
         """Return a string with surrounding whitespace removed."""
