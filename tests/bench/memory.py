@@ -27,8 +27,22 @@ def list_tree(pid: int) -> Iterator[int]:
             yield from list_tree(int(child))
 
 
+def report_process(pid: int) -> float:
+    """Print and return the proportional set size (PSS) of a Python process in megabytes. Other processes count as 0."""
+    try:
+        program, *arguments = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+        if "python" not in Path(program).name:
+            return 0
+        (kibibytes,) = re.findall(r"\nPss:\s+(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text())
+    except (FileNotFoundError, ProcessLookupError):  # A database session has ended.
+        return 0
+    megabytes = int(kibibytes) * 1024 / 1e6
+    print(f"  {megabytes:6.0f} MB  {' '.join(arguments[:7])}")
+    return megabytes
+
+
 def measure(python: str) -> float:
-    """Print the proportional set size (PSS) of each Python process, and return their sum in megabytes."""
+    """Return the megabytes of all the Python processes."""
     port = get_free_port()
     with tempfile.TemporaryDirectory() as directory:
         Path(directory).chmod(0o755)  # Under root, the embedded servers run as another user.
@@ -40,17 +54,9 @@ def measure(python: str) -> float:
                 wait_until(Path(directory, "data/run/worker-ready").exists, "the worker is ready")
                 time.sleep(IDLE_SECONDS)
                 urlopen(f"http://127.0.0.1:{port}/accounts/login/", timeout=30).close()
-                total = 0.0
-                for process in (Path(f"/proc/{pid}") for pid in list_tree(launcher.pid)):
-                    if "python" in (process / "exe").resolve().name:
-                        (kibibytes,) = re.findall(r"\nPss:\s+(\d+)", (process / "smaps_rollup").read_text())
-                        size = int(kibibytes) * 1024 / 1e6
-                        arguments = (process / "cmdline").read_text().split("\0")
-                        print(f"  {size:6.0f} MB  {' '.join(arguments[1:8])}")
-                        total += size
+                return sum(map(report_process, list_tree(launcher.pid)))
             finally:
                 launcher.terminate()
-    return total
 
 
 if __name__ == "__main__":
