@@ -46,21 +46,25 @@ def get_setup(now: datetime) -> Setup:
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
     # Both aliases are the indexed expressions. A notification becomes a letter after its last attempt.
-    notifications = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
-        lane__in=[DESTINATION_PREFIX + name for name in conf().alert_channels], stream_id=None, processed_at=None
+    retried = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
+        lane__in=[DESTINATION_PREFIX + name for name in conf().alert_channels],
+        stream_id=None,
+        processed_at=None,
+        error__isnull=False,
     )
     undelivered = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(
         prefix=ALERT_MESSAGE_TYPE,
         message_type=ALERT_MESSAGE_TYPE,
         recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD],
     )
+    has_channel = bool(conf().alert_channels)
     return Setup(
         is_established=is_established,
         has_source=has_failure or SourceWorker.objects.exists() or imports.exists(),
         has_failure=has_failure,
         has_alerted=has_recorded(DELIVERED),
         has_alert_rule=AlertRule.objects.filter(is_enabled=True, channel__in=list(conf().alert_channels)).exists(),
-        has_channel=bool(conf().alert_channels),
-        has_failing_channel=notifications.filter(error__isnull=False).exists() or undelivered.exists(),
+        has_channel=has_channel,
+        has_failing_channel=has_channel and (retried.exists() or undelivered.exists()),
         has_retention=bool(conf().retention_days),
     )

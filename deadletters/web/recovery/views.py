@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from http import HTTPStatus
 from typing import Any
 from uuid import UUID
@@ -249,7 +249,8 @@ def _render_run(
 
     waiting = context["progress"].waiting
     context["related_notes"] = load_notes(run)  # Never deferred, because the button is shown at once.
-    context["unconfirmed_sources"] = services.describe_unconfirmed_calls(run)
+    # The template calls this only if the run may have identical calls.
+    context["unconfirmed_sources"] = cache(lambda: services.describe_unconfirmed_calls(run))
     context["growth"] = dict(request.session.get(GROWTH_KEY, [])).get(str(run.pk))
     context["form"] = form or StartForm(
         initial={"row_version": run.row_version}, letter_count=waiting, sources=run.sources or ()

@@ -109,7 +109,8 @@ def test_a_lead_is_warned_while_a_channel_refuses_a_notification(lead, settings)
 
 
 @pytest.mark.parametrize(("status", "is_shown"), [(RecoveryStatus.PENDING, True), (RecoveryStatus.RECOVERED, False)])
-def test_the_warning_lasts_while_a_notification_is_an_open_letter(lead, status, is_shown):
+def test_the_warning_lasts_while_a_notification_is_an_open_letter(lead, settings, status, is_shown):
+    settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"hook": "json://127.0.0.1:9"}}
     create_letter(message_type="deadletters.Alert", status=status)
 
     assert bool(select(lead.get(OVERVIEW), "#failing-alerts")) is is_shown
