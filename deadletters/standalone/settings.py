@@ -298,10 +298,10 @@ LOGGING = {
         "django": {"handlers": []},  # Django's own handler would repeat each record when DEBUG is on.
         # At DEBUG, these log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
-        # At INFO, each of these logs a line for every tick, which is 50,000 lines on an idle day.
+        # At INFO, each of these logs a line for every tick, which beat has already logged.
         **{
             name: {"level": "WARNING" if LOG_LEVEL == "INFO" else LOG_LEVEL}
-            for name in ("celery.beat", "celery.worker.strategy", "celery.app.trace")
+            for name in ("celery.worker.strategy", "celery.app.trace")
         },
     },
     "root": {"handlers": ["console"], "level": LOG_LEVEL},

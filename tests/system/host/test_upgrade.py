@@ -1,5 +1,6 @@
 """A database of version 0.1.0 is upgraded, and Deadletters is removed without a trace."""
 
+import json
 import re
 
 import psycopg
@@ -155,7 +156,10 @@ def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_wor
     (held_id,) = [str(letter_id) for letter_id, subject_type, _id in before if subject_type == "customer"]
     old_host.manage("migrate")
 
-    old_host.manage("dead_letters", "run-scheduled")
+    results = old_host.manage("dead_letters", "run-scheduled", "--json", check=False).stdout.splitlines()
+    # The baseline has waiting messages, and nothing drains them here.
+    failed = [json.loads(line)["task"] for line in results if '"success"' in line and not json.loads(line)["success"]]
+    assert failed == ["watch queues"]
     purge = old_host.manage("dead_letters", "purge", held_id, "--yes", "--comment=Old", check=False)
     muted_types, statuses = old_host.evaluate("""
         from django.utils import timezone
