@@ -290,6 +290,12 @@ LOGGING = {
             else structlog.dev.ConsoleRenderer(colors=False),
         },
     },
+    "filters": {
+        "no_ticks": {
+            "()": "django.utils.log.CallbackFilter",
+            "callback": lambda record: LOG_LEVEL == "DEBUG" or "Sending due task" not in record.getMessage(),
+        },
+    },
     "handlers": {
         # Celery replaces sys.stderr with an object that logs.
         "console": {"class": "logging.StreamHandler", "formatter": "structlog", "stream": "ext://sys.__stderr__"},
@@ -298,7 +304,8 @@ LOGGING = {
         "django": {"handlers": []},  # Django's own handler would repeat each record when DEBUG is on.
         # At DEBUG, these log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
-        # At INFO, each of these logs a line for every tick, which beat has already logged.
+        # At INFO, each of these logs a line for every tick, which is 50,000 lines on an idle day.
+        "celery.beat": {"filters": ["no_ticks"]},
         **{
             name: {"level": "WARNING" if LOG_LEVEL == "INFO" else LOG_LEVEL}
             for name in ("celery.worker.strategy", "celery.app.trace")

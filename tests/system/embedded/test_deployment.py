@@ -113,6 +113,7 @@ def test_separate_processes_recover_a_letter_behind_pgbouncer(deployment, start,
     events = {name: [json.loads(line)["event"] for line in lines[name]] for name in lines}
     assert all(events.values())
     assert "charging" in events["worker"]
+    assert not [event for event in events["beat"] if "queues.tick" in event]
 
 
 def test_migrate_gives_up_waiting_for_a_lock(deployment, start):
