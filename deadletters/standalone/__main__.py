@@ -9,7 +9,7 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
-from deadletters.standalone.embedded.exceptions import PATH_ERRNOS, StartupError, path_error
+from deadletters.standalone.embedded.exceptions import StartupError, report_errors
 
 EXTRA_MODULES = ("csp", "django_celery_beat", "environ", "granian", "whitenoise")
 
@@ -20,15 +20,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     signal.signal(signal.SIGTERM, _exit_on_signal)
     signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell's background jobs start with it ignored.
     try:
-        return _run_subcommand(options)
-    except StartupError as exc:
-        sys.stderr.write(f"{exc}\n")
-        return 1
-    except OSError as exc:
-        if exc.errno not in PATH_ERRNOS:
-            raise
-        sys.stderr.write(f"{path_error(Path(exc.filename or 'the data directory'), exc)}\n")
-        return 1
+        return report_errors(lambda: _run_subcommand(options))
     except KeyboardInterrupt:
         return 130
 

@@ -29,7 +29,7 @@ from kombu.exceptions import OperationalError as BrokerError
 
 from deadletters.conf import conf
 from deadletters.standalone.celery import app
-from deadletters.standalone.embedded.exceptions import PATH_ERRNOS, StartupError, path_error
+from deadletters.standalone.embedded.exceptions import StartupError, report_errors
 from deadletters.standalone.embedded.paths import write_private
 from deadletters.standalone.environment import ADMIN_USERNAME, INVALID_ALERT_URL, env, use_settings
 from queues.conf import conf as queues_conf
@@ -54,17 +54,8 @@ def main() -> int:
         _check_broker()
         if apps.is_installed("deadletters.standalone.demo"):
             call_command("demo_history")
-    except StartupError as exc:
-        sys.stderr.write(" ".join(str(exc).splitlines()) + "\n")
-        return 1
     except ModuleNotFoundError as exc:
-        sys.stderr.write(f"{exc}. Install it, or check DEADLETTERS_APPS.\n")
-        return 1
-    except OSError as exc:
-        if exc.errno not in PATH_ERRNOS:
-            raise
-        sys.stderr.write(f"{path_error(Path(exc.filename or settings.DATA_DIR), exc)}\n")
-        return 1
+        raise StartupError(f"{exc}. Install it, or check DEADLETTERS_APPS.") from exc
     for name, similar in env.find_misspelt():  # Only a warning, because a configuration file can use any variable.
         sys.stderr.write(f"Warning: {name} is not a setting. Did you mean {similar}?\n")
     sys.stdout.write(json.dumps({"password": password, "time_limit": get_longest_time_limit()}) + "\n")
@@ -207,4 +198,4 @@ def _static_digest() -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(report_errors(main, join_lines=True))  # The launcher shows only the last line.

@@ -1,6 +1,8 @@
 """Errors of the embedded services."""
 
 import errno
+import sys
+from collections.abc import Callable
 from pathlib import Path
 
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -17,6 +19,20 @@ PATH_ERRNOS = DISK_FULL_ERRNOS | {
 
 class StartupError(Exception):
     """A service could not start. The message is printed without a traceback."""
+
+
+def report_errors(command: Callable[[], int], *, join_lines: bool = False) -> int:
+    """Return a command's exit code. After an error that the user can fix, print its message and return 1."""
+    try:
+        return command()
+    except StartupError as exc:
+        message = str(exc)
+    except OSError as exc:
+        if exc.errno not in PATH_ERRNOS:
+            raise
+        message = str(path_error(Path(exc.filename or "the data directory"), exc))
+    sys.stderr.write((" ".join(message.splitlines()) if join_lines else message) + "\n")
+    return 1
 
 
 def path_error(path: Path, exc: OSError) -> StartupError:
