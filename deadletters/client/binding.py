@@ -70,7 +70,7 @@ def bind_call(
         _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied if wrappers else None)
     except SignatureChanged as error:
         change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
-        effect = _describe_positions(task, stored, prepended + len(args), kwargs)
+        effect = _describe_positions(task, stored, kwargs)
         raise SignatureChanged(f"The task {task.name} {change}. {error}{effect}") from None
     values, moved = [args[index] for index in positions], {name: args[index] for name, index in keywords.items()}
     # A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
@@ -128,18 +128,20 @@ def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any]) -> dict
     calls = [bind_call(task, stored, [row] if is_map else row, {}) for row in kwargs["it"]]
     if any(keywords or (is_map and len(args) != 1) for args, keywords in calls):
         reason = f"The task {name} no longer takes ({stored}), and {caller.name} cannot pass keywords."
-        raise SignatureChanged(
-            reason + _describe_positions(task, stored, 1 if is_map else max(map(len, kwargs["it"])), {})
-        )
+        raise SignatureChanged(reason + _describe_positions(task, stored, {}))
     return {**kwargs, "it": [args[0] if is_map else args for args, _ in calls]}
 
 
-def _describe_positions(task: Task, stored: str, count: int, kwargs: Mapping[str, Any]) -> str:
-    """Say which parameters would get a call's `count` positional arguments, and its keywords, without the check."""
+def _describe_positions(task: Task, stored: str, kwargs: Mapping[str, Any]) -> str:
+    """Say where the stored parameters would go in a recovery by position, except those that are passed as keywords.
+
+    This covers more than the call's own arguments: a decorator may precede them, and a run may have longer calls.
+    """
     if stored == (current := describe_parameters(task.run)):
         return ""
+    count = max(stored.count(","), current.count(",")) + 1
     pairs = dict.fromkeys(zip(name_positions(stored, count), name_positions(current, count), strict=True))
-    moves = ", ".join(f"{old} as {new or 'an extra argument'}" for old, new in pairs if old and old != new)
+    moves = ", ".join(f"{old} as {new or 'an extra argument'}" for old, new in pairs if old not in ("", new, *kwargs))
     doubt = ", unless a decorator shifts them" if list(_find_wrappers(task)) else ""
     effect = f"the task would get {moves}" if moves else "no argument would move"
     return f" By position, {effect}{doubt}." + (" Keywords keep their old names." if kwargs else "")

@@ -197,3 +197,15 @@ def test_refusal_does_not_promise_to_rename_a_keyword():
         bind_call(create_task("user, mail=False, **options"), "user, news", [7], {"news": True})
 
     assert str(refusal.value).endswith("no argument would move. Keywords keep their old names.")
+
+
+@pytest.mark.parametrize(
+    ("stored", "signature", "options"),
+    [
+        pytest.param("db, amount", "db, currency, amount=0", {"wrap": inject}, id="after an injected argument"),
+        pytest.param("order, amount", "order, currency, amount=0", {}, id="in other calls of a run"),
+    ],
+)
+def test_refusal_names_a_move_beyond_the_arguments_of_the_message(stored, signature, options):
+    with pytest.raises(SignatureChanged, match="would get amount as currency"):
+        bind_call(create_task(signature, **options), stored, [1], {})
