@@ -9,10 +9,12 @@ from django.utils import timezone
 from deadletters.connectors import ConnectorError
 from deadletters.core import permissions
 from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, FailureGroup, RecoveryStatus
-from queues import heartbeat, periodic
+from queues import handles, heartbeat, periodic
+from queues.core.sources import SOURCES
 from queues.models import ServiceInstance
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_user
+from tests.support.queued import create_message
 from tests.support.scheduling import create_due_letter, refreshed
 from tests.support.shell import parse_json_lines, run
 
@@ -65,6 +67,17 @@ def test_failed_import_fails_the_command_but_skips_no_task(settings):
 
     assert (result.code, get_failed_tasks(result)) == (1, ["import memory"])
     assert refreshed(letter).recovery_status == RecoveryStatus.RECOVERING
+
+
+def test_waiting_message_fails_the_command_only_while_nothing_drains(handlers):
+    handles("test.N")(lambda message: None)
+    create_message(message_type="test.N", scheduled_for=timezone.now() - timedelta(minutes=5))
+
+    result = run("run-scheduled", "--json")
+    assert (result.code, get_failed_tasks(result)) == (1, ["watch queues"])
+
+    heartbeat.beat(SOURCES)  # As `queues drain all` does while it works through a backlog.
+    assert run("run-scheduled").code == 0
 
 
 def test_failed_alert_rule_fails_the_command():
