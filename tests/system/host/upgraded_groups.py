@@ -13,6 +13,7 @@ from deadletters.groups import refingerprint, rollup
 from deadletters.groups.merging import unmerge_group
 from deadletters.groups.services import change_group
 from deadletters.models import AlertRule, DeadLetter, FailureGroup, GroupAlias, Note, RecoveryPolicy, RecoveryRun
+from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT
 from deadletters.policies.decisions import decide
 from deadletters.recovery import builds
 from queues.models import InboxMessage
@@ -20,6 +21,7 @@ from tests.support.factories import create_letter
 from tests.support.failing_lines import EDITED, POSTCODE, PURGED, TIME_LIMIT, format_aws_error, format_error
 from tests.support.grouping import get_letter_group
 from tests.support.protocol import RemoteWorker
+from tests.support.workers import eventually
 
 
 def get_groups(name):
@@ -43,6 +45,17 @@ def get_decisions(letters):
     return [row.decision.value for row in decide([letter.pk for letter in letters], now=timezone.now()).values()]
 
 
+def repeat_until_grouped(work):
+    """Call periodic work as the ticks would. On a busy machine, one call runs out of time and leaves some letters."""
+    waiting = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT), refingerprint.select_unchecked()
+
+    def is_done():
+        work()
+        return not any(letters.exists() for letters in waiting)
+
+    eventually(is_done, "every letter has its group")
+
+
 def split_and_join(client):
     user = User.objects.get(username="root")
     before = {name: get_groups(name)[0] for name in ("held", "muted", "resolved", "regressed", "fixed", "slow")}
@@ -52,7 +65,7 @@ def split_and_join(client):
     merged_id = GroupAlias.objects.get().pk
     RemoteWorker("shipping").beat(build="2")
 
-    builds.check()
+    repeat_until_grouped(builds.check)
 
     assert set(DeadLetter.objects.values_list("error_fingerprint_version", flat=True)) == {VERSION}
     for name, group in before.items():
@@ -98,7 +111,7 @@ def fail_during_upgrade(_client):
     assert set(get_decisions([*held, *muted, *others])) == {"awaits_group"}
     assert not (alerts := get_alerts()), alerts
 
-    refingerprint.update_groups()
+    repeat_until_grouped(refingerprint.update_groups)
 
     decisions = get_decisions([*held, *muted, *others])
     assert decisions == ["group_held"] * len(held) + ["muted"] * 2 + ["due"] * 4, decisions
