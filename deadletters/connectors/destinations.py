@@ -41,8 +41,8 @@ UNNAMED_NOTICE = gettext_noop(
 )
 WAITING_NOTICE = gettext_noop(
     "Nobody consumes the queue “%(queue)s”. The recovery continues when a consumer starts, even if you hold or give up "
-    "the letter. Otherwise it times out after an hour, or at its run's deadline. You can then choose another "
-    "destination. A message that has already reached the queue stays there."
+    "the letter. If none starts, the recovery times out after an hour or, in a run, at the run's deadline. You can "
+    "then choose another destination. A message that has already reached the queue stays there."
 )
 
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)

@@ -45,7 +45,7 @@ def get_setup(now: datetime) -> Setup:
     # An import of a source with workers succeeds even if it has none.
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
-    # Both aliases are the indexed expressions. A notification becomes a letter after its last attempt.
+    # A failing alert waits in the outbox, and then becomes a letter. `lane` and `prefix` match the indexes.
     retried = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
         lane__in=[DESTINATION_PREFIX + name for name in conf().alert_channels],
         stream_id=None,

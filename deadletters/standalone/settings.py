@@ -298,7 +298,7 @@ LOGGING = {
         "django": {"handlers": []},  # Django's own handler would repeat each record when DEBUG is on.
         # At DEBUG, these log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
-        # At INFO, each of these logs a line for every tick, which beat has already logged.
+        # At INFO, each of these would repeat beat's line for every tick.
         **{
             name: {"level": "WARNING" if LOG_LEVEL == "INFO" else LOG_LEVEL}
             for name in ("celery.worker.strategy", "celery.app.trace")
