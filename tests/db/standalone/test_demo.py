@@ -89,7 +89,7 @@ def test_successful_order_creates_no_letter() -> None:
 @pytest.mark.parametrize(
     "scenario", sorted(set(SCENARIOS) - {"bank pending", "flaky gateway", "flaky model", "exact bytes"})
 )
-@pytest.mark.slow
+@pytest.mark.exhaustive  # CI runs these in its smoke test.
 def test_failure_scenario_creates_letter(scenario: str, set_time: Callable[[float], None]) -> None:
     if scenario == "discount invoice":
         set_time(BUGGY_RELEASE)

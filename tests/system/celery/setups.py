@@ -50,16 +50,16 @@ class Setup(NamedTuple):
 FULL_LIST = [
     Setup("prefork", backend="redis"),
     Setup("threads", backend="django"),
-    Setup("gevent", backend="redis"),
-    Setup("solo", backend="redis"),
     Setup("prefork", backend="redis", reporting="http"),
-    Setup("threads", backend="django", reporting="http"),
     Setup("gevent", backend="redis", reporting="http"),
     Setup("solo", backend="redis", reporting="http"),
 ]
-"""These run every case, with and without capture."""
+"""These run every case, with and without capture. They include each pool, and both ways of reporting."""
 
 MORE_FULL_LISTS = [
+    Setup("gevent", backend="redis"),
+    Setup("solo", backend="redis"),
+    Setup("threads", backend="django", reporting="http"),
     Setup("prefork", "valkey", "oldest", "django", "sentry"),
     Setup("threads", "classic", "oldest", "redis", "otel"),
     Setup("prefork", "classic", "newest", "nobackend", "plain"),

@@ -294,8 +294,8 @@ def test_documented_backup_can_be_restored(host):
 
 
 @pytest.mark.slow
-def test_host_middleware_can_own_the_content_security_policy(new_host):
-    new_host.append(
+def test_host_middleware_can_own_the_content_security_policy(host):
+    host.append(
         "mysite/settings.py",
         """
         def own_policy(get_response):
@@ -310,11 +310,8 @@ def test_host_middleware_can_own_the_content_security_policy(new_host):
         DEADLETTERS["SEND_CONTENT_SECURITY_POLICY"] = False
         """,
     )
-    new_host.manage("migrate")
 
-    assert (
-        new_host.evaluate('result = sign_in().get("/dead-letters/")["Content-Security-Policy"]') == "default-src 'self'"
-    )
+    assert host.evaluate('result = sign_in().get("/dead-letters/")["Content-Security-Policy"]') == "default-src 'self'"
 
 
 @pytest.mark.slow
