@@ -67,8 +67,8 @@ class VersionedActionForm(ActionForm):
     row_version = forms.IntegerField(widget=forms.HiddenInput, min_value=0, max_value=2**31 - 1)
 
 
-class NotedActionForm(ActionForm):
-    """An action that is shown below related notes. A request without `latest_note` is not checked."""
+class NoteCheckingForm(ActionForm):
+    """Rejects an action if a note is newer than the page. A request without `latest_note` is not checked."""
 
     latest_note = forms.IntegerField(widget=forms.HiddenInput, required=False)
 
@@ -76,8 +76,9 @@ class NotedActionForm(ActionForm):
         self.initial["latest_note"] = max((note.pk for note in notes or ()), default=0)
 
     def check_notes(self) -> bool:
-        """Return False, and add a conflict, if a note is newer than the page. Call this on a valid form."""
-        seen, latest = self.cleaned_data["latest_note"], self.initial["latest_note"]
+        """Validate the form, add a conflict if a note is newer than the page, and return True if there is no error."""
+        self.is_valid()
+        seen, latest = self.cleaned_data.get("latest_note"), self.initial["latest_note"]
         if seen is not None and seen < latest:
             message = _("A note was added after you loaded the page. Nothing was sent. Read the note and try again.")
             self.add_conflict(message=str(message), latest_note=latest)

@@ -29,7 +29,7 @@ from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
 from deadletters.payloads.patches import set_arguments
-from deadletters.web.common.forms import ActionForm, NotedActionForm, SeenField
+from deadletters.web.common.forms import ActionForm, NoteCheckingForm, SeenField
 from queues.masking.text import mask_text
 
 STATE_COLUMNS = (
@@ -102,24 +102,23 @@ class LetterActionForm(ActionForm):
         return changes
 
 
-class SendingForm(LetterActionForm):
-    """A form that is shown with the letter's `warnings` and `notes`.
+class SendingForm(LetterActionForm, NoteCheckingForm):
+    """A form that is shown with the letter's `warnings` and `notes`. A new warning or note is a conflict."""
 
-    Its digest covers them, so a new warning is a conflict, and so is a new note by anyone but `user`.
-    """
-
-    def __init__(self, letter: DeadLetter, *args: Any, user: Any, **kwargs: Any) -> None:
+    def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
         self.warnings = letter.get_warnings()
         if self.warnings:
             self.initial["digest"] = get_digest([self.initial["digest"], self.warnings])
         self.notes = get_related_notes([letter.pk])
-        if by_others := [note for note in self.notes if note.author != user.get_username()]:
-            latest = max(by_others, key=lambda note: note.pk)
-            self.initial["digest"] = get_digest([self.initial["digest"], latest.pk])
+        self.set_notes(self.notes)
+
+    def is_valid_and_current(self) -> bool:
+        self.check_notes()
+        return super().is_valid_and_current()
 
 
-class RecoverForm(SendingForm, NotedActionForm):
+class RecoverForm(SendingForm):
     """Recovers a letter. A request without any fields, as a script would send, applies to the current state."""
 
     action = ACTIONS["recover"]
@@ -129,10 +128,6 @@ class RecoverForm(SendingForm, NotedActionForm):
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
         self.fields["digest"].required = bool(self.data.keys() - {"csrfmiddlewaretoken"})
-        self.set_notes(self.notes)
-
-    def is_valid_and_current(self) -> bool:
-        return super().is_valid_and_current() and self.check_notes()
 
     def clean_by_position(self) -> bool:
         """The refusal may have ended since the page was shown. The worker then checks the call again."""

@@ -21,17 +21,18 @@ from deadletters.core.labels import letter_count
 from deadletters.core.users import get_owner_warning
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
+from deadletters.letters.queries.notes import get_related_notes
 from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
+from deadletters.web.common.forms import NoteCheckingForm
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import (
     get_letter_or_404,
     get_notes_context,
     get_permitted_letter,
-    is_recoverable,
     redirect_to_letter,
     render_letter,
 )
@@ -59,7 +60,7 @@ RECOVER_MESSAGES = {
 def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Send a letter back to its queue, or return 409 with the reason and any changes."""
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["recover"])
-    form = RecoverForm(letter, request.POST, user=request.user)
+    form = RecoverForm(letter, request.POST)
     # If the status forbids a recovery, the service gives the better explanation and audits the attempt.
     if form.is_valid() if form.action.get_blocking_status(letter) else form.is_valid_and_current():
         has_seen_page = bool(form.cleaned_data["digest"])
@@ -117,8 +118,10 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         status, errors = HTTPStatus.UNPROCESSABLE_ENTITY, {"note_error": error_message(exc), "note_text": text}
     if wants_fragment(request):
         context = get_notes_context(request, letter) | errors
-        if not errors and is_recoverable(letter) and ACTIONS["recover"].is_permitted(request.user, letter):
-            context["added_note"] = note
+        if not errors and "latest_note" in request.POST:
+            form = NoteCheckingForm(request.POST)
+            form.set_notes([other for other in get_related_notes([letter.pk]) if other != note])
+            context["added_note"] = note if form.check_notes() else None
         return render(request, "deadletters/components/notes.html", context, status=status)
     if errors:
         return render_letter(request, letter, status=status, **errors)

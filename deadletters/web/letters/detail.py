@@ -200,7 +200,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "actions": ACTIONS,
         "is_recoverable": is_recoverable(letter),
         "is_editable": not get_edit_restriction(letter) and not letter.unrecoverable_reason and not is_decoded,
-        "recover_form": RecoverForm(letter, user=request.user),
+        "recover_form": RecoverForm(letter),
         "triage_forms": _get_triage_forms(request, letter, now),
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),

@@ -39,7 +39,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Edit a payload. The first POST shows the diff; a second POST with the same text saves it."""
     is_post = request.method == "POST"
     letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"])
-    form = EditForm(letter, request.POST if is_post else None, user=request.user)
+    form = EditForm(letter, request.POST if is_post else None)
     is_valid = is_post and form.is_valid_and_current()
     context: dict[str, Any] = {"letter": letter, "form": form, "now": timezone.now()}
 

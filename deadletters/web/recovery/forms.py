@@ -13,7 +13,7 @@ from deadletters.payloads.patches import Patch
 from deadletters.recovery import plan, probes
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.progress import format_duration
-from deadletters.web.common.forms import NotedActionForm, VersionedActionForm
+from deadletters.web.common.forms import NoteCheckingForm, VersionedActionForm
 
 TYPE_COUNT_ABOVE = 10_000
 """To start a larger run, the user has to type its number of letters."""
@@ -37,7 +37,7 @@ PRESET_DESCRIPTIONS = {
 }
 
 
-class StartForm(VersionedActionForm, NotedActionForm):
+class StartForm(VersionedActionForm, NoteCheckingForm):
     """A preset, and advanced fields that override it unless they are blank."""
 
     preset = forms.ChoiceField(

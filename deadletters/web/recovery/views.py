@@ -134,7 +134,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _render_state_conflict(request, run)
     form = StartForm(request.POST, letter_count=runs.count_waiting(run_id), sources=run.sources or ())
     form.set_notes(load_notes(run))
-    if form.is_valid() and form.check_notes():
+    if form.check_notes():
         try:
             services.start(
                 user=request.user,

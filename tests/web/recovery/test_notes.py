@@ -89,11 +89,31 @@ def test_note_that_is_newer_than_the_page_is_a_conflict_once(page, operator, vie
     assert page.post(url, get_form_data(response, f"form[action='{url}']")).status_code == 302
 
 
-def test_editor_shows_notes(admin_client):
+@pytest.mark.parametrize(("has_unread_note", "status"), [(False, 302), (True, 409)])
+def test_adding_a_note_acknowledges_no_other_note(page, has_unread_note, status):
     letter = create_customer_letter()
+    url = get_url("letter_recover", letter.pk)
+    data = get_form_data(page.get(letter.get_absolute_url()), f"form[action='{url}']")
+    if has_unread_note:
+        add_note(letter, "group")
+
+    note = {"text": "Fixed.", "latest_note": data["latest_note"]}
+    response = page.post(get_url("letter_add_note", letter.pk), note, headers=HTMX)
+    data |= {field["name"]: field["value"] for field in select(response, "input[hx-swap-oob]")}
+
+    assert page.post(url, data).status_code == status
+
+
+def test_editor_shows_a_new_note_as_a_conflict_once(admin_client):
+    letter = create_customer_letter()
+    url, edit = get_url("payload_edit", letter.pk), {"payload": '{"a": 1}'}
+    data = get_form_data(admin_client.get(url))
     add_note(letter, "group")
 
-    assert get_notes(admin_client.get(get_url("payload_edit", letter.pk))) == ["Do not recover."]
+    response = admin_client.post(url, data | edit)
+
+    assert (response.status_code, get_notes(response)) == (409, ["Do not recover."])
+    assert admin_client.post(url, get_form_data(response)).status_code == 200
 
 
 def test_page_and_command_mask_notes(page):
