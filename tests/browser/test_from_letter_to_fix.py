@@ -81,6 +81,7 @@ def test_task_gets_a_subject_and_is_debugged_tested_fixed_and_recovered(host, pa
     expect(page.locator(f"a[href='{letter_url}']").first).to_be_visible()
 
     page.goto(letter_url)
+    page.get_by_text("Replay locally").click()
     with page.expect_download() as download:
         page.get_by_role("link", name="Download the letter").click()
     name = download.value.suggested_filename

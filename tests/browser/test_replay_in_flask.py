@@ -81,6 +81,7 @@ def test_flask_service_debugs_and_tests_its_letters(open_page, operator, live_se
 
     for letter in DeadLetter.objects.all():
         sign_in(page, operator.username, letter.get_absolute_url())
+        page.get_by_text("Replay locally").click()
         expect(page.locator("#replay")).not_to_contain_text("rolled back")
         page.get_by_role("button", name="Copy the replay command").click()
         with page.expect_download() as download:

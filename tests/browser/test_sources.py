@@ -28,7 +28,8 @@ def test_failing_source_leads_to_its_letters_accessibly(open_page, settings):
 
     page.get_by_role("link", name="memory").click()
     page.get_by_role("link", name="no such order").click()
-    expect(page.get_by_role("region", name="Origin")).to_be_visible()
+    page.locator("summary", has_text="Origin").click()
+    expect(page.locator("#origin").get_by_text("reply_to")).to_be_visible()
     assert find_accessibility_problems(page) + find_overflow(page) == []
 
 
