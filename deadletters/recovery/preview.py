@@ -17,7 +17,7 @@ from deadletters.models import ItemState, Note, RecoveryRun, RunState
 from deadletters.operations.queries.workers import get_handled_lanes, get_workers
 from deadletters.recovery.queries import preview as queries
 from deadletters.recovery.queries import risks
-from deadletters.recovery.queries.preview import AgeSummary, IdenticalCalls, TypeCount, Unsendable
+from deadletters.recovery.queries.preview import AgeSummary, ErrorCount, IdenticalCalls, TypeCount, Unsendable
 from deadletters.recovery.queries.risks import Affected
 from queues.core.sources import PERSPECTIVES
 from queues.store.controls import database_now
@@ -133,6 +133,7 @@ class Preview:
     """
 
     breakdowns: Sequence[Breakdown] | None
+    errors: Sequence[ErrorCount] | None
     ages: AgeSummary | None
     stream_count: int | None
     identical_calls: IdenticalCalls | None
@@ -143,20 +144,23 @@ class Preview:
 
     @property
     def is_incomplete(self) -> bool:
-        return None in (self.breakdowns, self.ages, self.stream_count, self.identical_calls, self.unsendable)
+        sections = (self.breakdowns, self.errors, self.ages, self.stream_count, self.identical_calls, self.unsendable)
+        return None in sections
 
 
 def build_preview(run_id: UUID) -> Preview:
     """Summarise a run's waiting letters. Changes nothing, and each section has its own timeout."""
     now = database_now()
     type_counts = _load(queries.count_by_type, run_id)
+    errors = _load(queries.count_by_error, run_id)
     return Preview(
         breakdowns=None if type_counts is None else list(_build_breakdowns(type_counts)),
+        errors=errors,
         ages=_load(queries.summarize_ages, run_id, now),
         stream_count=_load(queries.count_streams, run_id),
         identical_calls=_load(queries.count_identical_calls, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
-        risks=list(_find_risks(run_id, type_counts or (), now)),
+        risks=list(_find_risks(run_id, type_counts or (), errors, now)),
         scan_limit=queries.MAX_ITEMS if _load(queries.is_truncated, run_id) else None,
         now=now,
     )
@@ -195,13 +199,13 @@ def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
             yield Breakdown(title=title, rows=rows, other_letters=other_letters, other_values=len(counts) - len(rows))
 
 
-def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], now: datetime) -> Iterator[Risk]:
+def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], errors: Sequence[ErrorCount] | None, now: datetime) -> Iterator[Risk]:
     results = {
         "handled_before": _load(risks.find_handled_before, run_id),
         "expected": _load(risks.find_expected, run_id),
         **(_load(risks.find_task_risks, run_id) or dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])),
         "overtaken": _load(risks.find_overtaken, run_id),
-        "failing_now": _load(risks.find_failing_now, run_id, now),
+        "failing_now": None if errors is None else risks.find_failing_now(errors, now),
         "stream_blocked": _load(risks.find_blocked, run_id),
         "warnings": risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
         "exchange": _load(risks.find_exchange_changes, run_id),

@@ -39,6 +39,15 @@ class TypeCount:
 
 
 @dataclass(frozen=True)
+class ErrorCount:
+    """The number of letters with one fingerprint, and the latest failure of any letter with it."""
+
+    fingerprint: str
+    count: int
+    last_failed_at: datetime | None
+
+
+@dataclass(frozen=True)
 class AgeSummary:
     """A histogram of letter ages as (label, count) pairs, and the range of `dead_lettered_at`."""
 
@@ -89,6 +98,20 @@ def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
          GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT %(limit)s
     """  # noqa: S608 - built from constants
     return [TypeCount(*row) for row in query_items(sql, run_id, limit=MAX_TYPE_COUNTS)]
+
+
+def count_by_error(run_id: UUID) -> Sequence[ErrorCount]:
+    """Count letters by fingerprint, largest count first."""
+    sql = """
+        SELECT l.error_fingerprint, count(*),
+               (SELECT d.dead_lettered_at FROM wh_dead_letters d
+                 WHERE d.error_fingerprint = l.error_fingerprint AND d.dead_lettered_at IS NOT NULL
+                   AND d.error_fingerprint_version = l.error_fingerprint_version
+                 ORDER BY 1 DESC LIMIT 1)
+          FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+         WHERE l.error_fingerprint IS NOT NULL GROUP BY 1, l.error_fingerprint_version ORDER BY 2 DESC, 1
+    """
+    return [ErrorCount(*row) for row in query_items(sql, run_id)]
 
 
 def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:

@@ -23,6 +23,7 @@ from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import (
     DESTINATION_SQL,
     IS_REFUSED_SQL,
+    ErrorCount,
     TypeCount,
     count_by_refused_signature,
     query_items,
@@ -97,20 +98,10 @@ def find_blocked(run_id: UUID) -> Affected:
     return Affected(count=query_items(sql, run_id)[0][0])
 
 
-def find_failing_now(run_id: UUID, now: datetime) -> Affected:
+def find_failing_now(errors: Sequence[ErrorCount], now: datetime) -> Affected:
     """Find letters whose fingerprint has occurred within `RECENT_FAILURE_AGE`."""
-    sql = """
-        SELECT f.fingerprint, f.letters
-          FROM (SELECT l.error_fingerprint AS fingerprint, l.error_fingerprint_version AS version, count(*) AS letters
-                  FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-                 WHERE l.error_fingerprint IS NOT NULL GROUP BY 1, 2) f
-         WHERE EXISTS (SELECT FROM wh_dead_letters d
-                        WHERE d.error_fingerprint = f.fingerprint AND d.error_fingerprint_version = f.version
-                          AND d.dead_lettered_at > %(since)s)
-         ORDER BY f.letters DESC, f.fingerprint
-    """
-    rows = query_items(sql, run_id, since=now - RECENT_FAILURE_AGE)
-    return Affected(count=sum(count for _, count in rows), names=[fingerprint for fingerprint, _ in rows[:MAX_NAMES]])
+    rows = [row for row in errors if row.last_failed_at and row.last_failed_at > now - RECENT_FAILURE_AGE]
+    return Affected(count=sum(row.count for row in rows), names=[row.fingerprint for row in rows[:MAX_NAMES]])
 
 
 def find_expected(run_id: UUID) -> Affected:

@@ -42,9 +42,9 @@ FAILURES_FIRST = (
     ItemState.FAILED_DIFFERENTLY,
     ItemState.TIMED_OUT,
     ItemState.SENT,
+    ItemState.SKIPPED,
     ItemState.REDELIVERED,
     ItemState.RECOVERED,
-    ItemState.SKIPPED,
     ItemState.WAITING,
 )
 

@@ -1,5 +1,6 @@
 """Pages and actions of recovery runs: the list, the review before the start, the patch, and the progress."""
 
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
@@ -29,7 +30,7 @@ from deadletters.letters.queries import listing, timeline
 from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, scheduler, services
-from deadletters.recovery.preview import build_preview, load_notes
+from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
@@ -287,16 +288,11 @@ def _get_status(run: RecoveryRun) -> dict[str, Any]:
 
 def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any], filters: ItemFilter) -> dict[str, Any]:
     now, plan, progress = timezone.now(), status["plan"], status["progress"]
-    items = runs.list_items(run.pk, filters, failures_first=True)
-    letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
     context = {
         **status,
         "run": run,
         "now": now,
         "filters": filters,
-        "items": [(item, letters.get(item.dead_letter_id)) for item in items.rows],
-        "next_cursor": items.next,
-        "errors": runs.count_errors(run.pk),
         "timeline": timeline.for_run(run),
         "audit_query": f"run={run.pk}",
         "commands": cli_hints.for_run(request, run),
@@ -304,6 +300,13 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         "can_triage": get_allowed_sources(request.user, permissions.TRIAGE).covers(run.sources),
         "can_edit": get_allowed_sources(request.user, permissions.EDIT_PAYLOAD).covers(run.sources),
     }
+    if filters.state or not run.awaits_start:
+        items = runs.list_items(run.pk, filters, failures_first=True)
+        letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
+        context["items"] = [(item, letters.get(item.dead_letter_id)) for item in items.rows]
+        context["next_cursor"] = items.next
+    if progress.failed:
+        context["errors"] = runs.count_errors(run.pk)
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:
         context["reasons"] = runs.count_reasons(run.pk)
     if run.started_at and not status["is_build_missing"] and (progress.waiting or not status["wait"]):
@@ -317,12 +320,22 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
 
 
 def _get_preview(run: RecoveryRun) -> dict[str, Any]:
-    """Return the preview, and its risks with (name, group or None) for the first few names of each."""
+    """Return the preview, its letters by group, and its risks with (name, group or None) for their first few names."""
     result = build_preview(run.pk)
+    errors = (result.errors or ())[:MAX_BREAKDOWN_ROWS]
     fingerprints = [name for risk in result.risks if risk.key == "failing_now" for name in risk.names[:MAX_RISK_NAMES]]
-    groups = lookup.get_groups_by_fingerprint(fingerprints)
-    risks = [(risk, [(name, groups.get(name)) for name in risk.names[:MAX_RISK_NAMES]]) for risk in result.risks]
-    return {"preview": result, "risks": risks, "now": result.now}
+    groups = lookup.get_groups_by_fingerprint([*fingerprints, *(row.fingerprint for row in errors)])
+    counts: Counter[FailureGroup] = Counter()
+    for row in errors:
+        if row.fingerprint in groups:
+            counts[groups[row.fingerprint]] += row.count
+    return {
+        "preview": result,
+        "group_counts": counts.most_common(),
+        "other_errors": sum(row.count for row in result.errors or ()) - counts.total(),
+        "risks": [(risk, [(name, groups.get(name)) for name in risk.names[:MAX_RISK_NAMES]]) for risk in result.risks],
+        "now": result.now,
+    }
 
 
 def _get_group(run: RecoveryRun) -> FailureGroup | None:

@@ -117,6 +117,17 @@ def test_other_messages_are_not_shown_as_tasks(memory, lead):
     assert not select(lead.get(get_url("letter_detail", letter)), "#task")
 
 
+@pytest.mark.parametrize(
+    ("fields", "is_folded"),
+    [({}, True), ({"body": b"\x80\x04"}, False), ({"headers": {}, "parameters": ""}, False)],
+    ids=["task", "unreadable task", "other message"],
+)
+def test_payload_is_folded_only_if_the_call_shows_its_arguments(memory, lead, fields, is_folded):
+    page = lead.get(get_url("letter_detail", add(memory, **fields)))
+
+    assert bool(select(page, "#payload > :is(pre, [data-hidden])")) is not is_folded
+
+
 def test_argument_is_edited_by_name_and_the_names_are_not_sent(memory, lead, lea):
     letter = add(memory)
 

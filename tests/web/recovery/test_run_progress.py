@@ -89,6 +89,18 @@ def test_failures_are_counted_by_masked_error(page):
     ]
 
 
+def test_finished_run_leads_with_the_letters_that_were_not_recovered(page):
+    run = create_started(ItemState.RECOVERED, ItemState.SKIPPED, AGAIN, state=RunState.FINISHED)
+    run.items.filter(state=ItemState.SKIPPED).update(reason="held")
+    recovered, skipped, failed = (get_url("letter_detail", i.dead_letter_id) for i in run.items.order_by("position"))
+
+    response = page.get(run.get_absolute_url())
+
+    links = get_links(response, "#run > #reasons:first-child a")
+    assert [get_links(page.get(link), "#items a.cell-title") for link in links] == [[failed], [skipped]]
+    assert get_links(response, "#items a.cell-title") == [failed, skipped, recovered]
+
+
 def test_error_counts_cover_a_bounded_sample(monkeypatch):
     run = create_started(*[AGAIN, DIFFERENTLY] * 3, letters=[create_letter(error=f"E{n}") for n in range(6)])
     monkeypatch.setattr(runs, "ERROR_SAMPLE_SIZE", 4)

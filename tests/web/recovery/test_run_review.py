@@ -158,6 +158,20 @@ def test_warning_links_to_the_group_that_is_still_failing(page):
     assert links == [FailureGroup.objects.get().get_absolute_url()]
 
 
+def test_review_counts_letters_by_error_and_lists_them_on_request(page, monkeypatch):
+    monkeypatch.setattr(views, "MAX_BREAKDOWN_ROWS", 2)
+    run = create_run([create_letter(error=f"{name}Error: x") for name in ["Key"] * 3 + ["Type"] * 2 + ["OS"]])
+    rollup.roll_up()
+
+    response = page.get(run.get_absolute_url())
+
+    rows = [get_text(row) for row in select(response, ".run-errors > span")]
+    assert rows == ["KeyError: x 3", "TypeError: x 2", "Others 1"]
+    assert not select(response, "#items")
+    (url,) = get_links(response, "#preview a[href$='#items']")
+    assert len(select(page.get(url), "#items tbody tr")) == 6
+
+
 def test_preview_of_a_large_run_loads_separately(page, run, monkeypatch):
     monkeypatch.setattr(views, "MAX_INLINE_PREVIEW", 0)
 
