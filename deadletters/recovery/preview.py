@@ -199,7 +199,9 @@ def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
             yield Breakdown(title=title, rows=rows, other_letters=other_letters, other_values=len(counts) - len(rows))
 
 
-def _find_risks(run_id: UUID, type_counts: Sequence[TypeCount], errors: Sequence[ErrorCount] | None, now: datetime) -> Iterator[Risk]:
+def _find_risks(
+    run_id: UUID, type_counts: Sequence[TypeCount], errors: Sequence[ErrorCount] | None, now: datetime
+) -> Iterator[Risk]:
     results = {
         "handled_before": _load(risks.find_handled_before, run_id),
         "expected": _load(risks.find_expected, run_id),

@@ -166,7 +166,7 @@ def test_review_counts_letters_by_error_and_lists_them_on_request(page, monkeypa
     response = page.get(run.get_absolute_url())
 
     rows = [get_text(row) for row in select(response, ".run-errors > span")]
-    assert rows == ["KeyError: x 3", "TypeError: x 2", "Others 1"]
+    assert rows == ["KeyError 3", "TypeError 2", "Others 1"]
     assert not select(response, "#items")
     (url,) = get_links(response, "#preview a[href$='#items']")
     assert len(select(page.get(url), "#items tbody tr")) == 6
