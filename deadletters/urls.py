@@ -11,6 +11,7 @@ from deadletters.web import (
     health,
     metrics,
     overview,
+    search,
     sources,
     subjects,
 )
@@ -54,6 +55,7 @@ urlpatterns = [
     path("", overview.overview, name="overview"),
     path("overview/<deadletters_section:name>", overview.section, name="overview_section"),
     path("health-notice", overview.health_notice, name="health_notice"),
+    path("search", search.search, name="search"),
     # Dead letters
     path("letters/", listing.letter_list, name="letter_list"),
     path("letters/newer", listing.new_count, name="letter_new_count"),

@@ -7,15 +7,16 @@ from django.contrib import admin, messages
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import reverse
 
-from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
+from deadletters.admin.prefill import PrefilledAdmin
 from deadletters.alerts.channels import AlertNotSent
 from deadletters.alerts.conditions import is_queue
 from deadletters.alerts.services import send_test
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.core import permissions
-from deadletters.models import AlertKind, AlertRule
+from deadletters.models import AlertKind, AlertRule, DeadLetter
+from deadletters.models.letters import TYPE_PREFIX
 
 TEST = "_test"
 """Name of the "Save and send a test" submit button."""
@@ -57,7 +58,7 @@ class AlertRuleForm(OptimisticLockForm):
 
 
 @admin.register(AlertRule)
-class AlertRuleAdmin(AuditedAdmin):
+class AlertRuleAdmin(PrefilledAdmin):
     audit_name = "alert_rule"
     has_sources = True
     form = AlertRuleForm
@@ -66,6 +67,16 @@ class AlertRuleAdmin(AuditedAdmin):
 
     def get_sources(self, obj: AlertRule) -> list[str] | None:
         return [obj.source] if obj.source else None
+
+    def get_initial_for_letter(self, letter: DeadLetter) -> dict[str, Any]:
+        """A spike of one letter reports the next failure, which the conditions for new and regressed groups do not."""
+        return {
+            "name": f"Failures of {letter.message_type}"[:100],
+            "kind": AlertKind.SPIKE,
+            "threshold": 1,
+            "source": letter.source_table,
+            "message_type": letter.message_type[:TYPE_PREFIX],
+        }
 
     def response_add(self, request: HttpRequest, obj: Any, post_url_continue: str | None = None) -> HttpResponse:
         if TEST in request.POST:

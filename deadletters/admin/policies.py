@@ -6,25 +6,30 @@ from contextlib import suppress
 from typing import Any
 
 from django import forms
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.contrib.admin.utils import unquote
 from django.contrib.admin.widgets import AdminTextInputWidget
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect
+from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
+from deadletters.admin.policy_terms import describe_policy, get_reason_labels
+from deadletters.admin.prefill import PrefilledAdmin
 from deadletters.core import permissions
 from deadletters.core.exceptions import add_service_error
 from deadletters.core.rights import describe_sources
 from deadletters.models import DeadLetter, ExhaustedAction, LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
+from deadletters.policies.queries import PolicyScope
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from deadletters.recovery import probes
-from queues.core.outcomes import Cause
-from queues.core.sources import BROKER, SOURCES
+from queues.core.outcomes import Cause, FailureReason
+from queues.core.sources import BROKER, INBOX, SOURCES
 from queues.models import SourcePause
 
 SIMULATE = "_simulate"
@@ -36,7 +41,7 @@ class PolicyForm(OptimisticLockForm):
 
     source = forms.ChoiceField(
         required=False,
-        help_text="A queue, a connector or a remote source.",
+        help_text="A queue, a connector or a remote source. After changing it, choose “Simulate” to see its reasons.",
         error_messages={"invalid_choice": "There is no source named “%(value)s”. Add the source before its policy."},
     )
 
@@ -47,6 +52,22 @@ class PolicyForm(OptimisticLockForm):
         if isinstance(field := self.fields.get("source"), forms.ChoiceField):  # A read-only page has no fields.
             # The inbox's policies cover the messages that were rejected on receipt.
             field.choices = [choice for choice in get_source_choices(self.instance.source) if choice[0] != BROKER]
+            if source := self["source"].value():
+                self._limit_choices(source)
+
+    def _limit_choices(self, source: str) -> None:
+        """Offer only the causes and reasons that a source's letters can have, and the values that the form has."""
+        cause, reason = self["cause"], self["failure_reason"]
+        cause.field.widget.choices = [
+            (value, label)
+            for value, label in cause.field.widget.choices
+            if value in ("", cause.value()) or (source in SOURCES) != (value == Cause.IMPORTED)
+        ]
+        if source not in SOURCES and cause.value() == Cause.IMPORTED:
+            cause.field.widget = forms.HiddenInput()  # The source's letters have no other cause.
+        labels = {"": "Any reason"} | {str(int(value)): label for value, label in get_reason_labels(source).items()}
+        current = [choice for choice in reason.field.widget.choices if str(choice[0]) == str(reason.value())]
+        reason.field.widget.choices = [*labels.items(), *(choice for choice in current if str(choice[0]) not in labels)]
 
     def clean_message_type(self) -> str:
         """Store equivalent patterns in one form, so that the unique constraint finds duplicates."""
@@ -58,6 +79,10 @@ class PolicyForm(OptimisticLockForm):
         if self.errors.keys() & {"source", "message_type", "cause"} or "cause" not in self.cleaned_data:
             return
         source, cause = self.cleaned_data["source"], self.cleaned_data["cause"]
+        if source and source not in SOURCES:
+            self._check_reason(source)
+            if not cause and self.cleaned_data["is_automatic"]:
+                cause = self.cleaned_data["cause"] = Cause.IMPORTED
         if not cause and self.cleaned_data["is_automatic"]:
             message = (
                 "An automatic policy needs a cause, because some failures are not safe to repeat. Choose “imported”"
@@ -80,6 +105,15 @@ class PolicyForm(OptimisticLockForm):
             if self.cleaned_data.get("max_recoveries") == 0:
                 self.add_error("max_recoveries", "Allow at least one recovery, for when the error has cleared.")
 
+    def _check_reason(self, source: str) -> None:
+        reason = self.cleaned_data.get("failure_reason")
+        if reason in (None, *get_reason_labels(source)) or not {"source", "failure_reason"} & {*self.changed_data}:
+            return
+        # A worker that is not Celery's can report any reason.
+        if not DeadLetter.objects.filter(source_table=source, failure_reason=reason).exists():
+            message = "No letter of this source has this reason. Choose another."
+            self.add_error("failure_reason", ValidationError(message, code="no_match"))
+
     def is_valid(self) -> bool:
         is_valid = super().is_valid()
         if is_valid and SIMULATE in self.data:
@@ -101,8 +135,7 @@ class PolicyForm(OptimisticLockForm):
                 " types. The most specific policy applies: by message type, then source, then cause, then reason."
             ),
             "cause": "Why the message was dead-lettered. A manual policy can leave it empty to match any cause.",
-            "failure_reason": "Leave empty to match any reason. A Celery task that raised an exception has"
-            " “max attempts exceeded”, and one that was interrupted, as by a time limit, has “lease expired”.",
+            "failure_reason": "A letter that warns of an unknown outcome or a logged error always waits for a person.",
             "is_automatic": "If unchecked, matching letters stay open until they are recovered manually.",
             "waits_for_canary": (
                 "Instead of a cooldown, try one letter of each group at a time, and recover the others when one"
@@ -114,7 +147,7 @@ class PolicyForm(OptimisticLockForm):
 
 
 @admin.register(RecoveryPolicy)
-class RecoveryPolicyAdmin(AuditedAdmin):
+class RecoveryPolicyAdmin(PrefilledAdmin):
     """Previews the effect of a change on existing letters, applies it on save and audits the counts."""
 
     audit_name = "policy"
@@ -146,6 +179,38 @@ class RecoveryPolicyAdmin(AuditedAdmin):
         # A manual policy ignores these fields, so they should not have to be filled in.
         initial = {"max_recoveries": 3, "cooldown_seconds": 3600, "exhausted_action": ExhaustedAction.HOLD}
         return {**initial, **super().get_changeform_initial_data(request)}
+
+    def get_initial_for_letter(self, letter: DeadLetter) -> dict[str, Any]:
+        is_lost = letter.failure_reason == FailureReason.LEASE_EXPIRED
+        return {
+            "name": f"Recover {letter.message_type}"[:100],
+            "source": INBOX if letter.source_table == BROKER else letter.source_table,
+            "message_type": letter.message_type,
+            # As in `deadletters_evaluate_policy`, for a letter that was moved by SQL.
+            "cause": letter.cause or (Cause.WORKER_LOST if is_lost else Cause.ATTEMPTS_EXHAUSTED),
+            "failure_reason": letter.failure_reason if letter.failure_reason in set(FailureReason) else None,
+            "is_automatic": True,
+        }
+
+    def add_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        """Open the existing policy if one for the group's letters would be a duplicate."""
+        if request.method == "GET" and (letters := self.get_group_letters(request)):
+            scope = PolicyScope.of(RecoveryPolicy(**self.get_initial_for_letter(letters[0])))
+            if policy := RecoveryPolicy.objects.filter(**scope._asdict()).first():
+                self.message_user(request, "These letters already have this policy.", messages.WARNING)
+                name, site = "admin:deadletters_recoverypolicy_change", self.admin_site.name
+                return redirect(reverse(name, args=[policy.pk], query=request.GET, current_app=site))
+        return super().add_view(request, *args, **kwargs)
+
+    def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        form, letters = context["adminform"].form, self.get_group_letters(request)
+        policy = kwargs.get("obj")
+        if form.is_bound:
+            policy = None if form.errors else form.instance
+        elif letters and not policy:
+            policy = RecoveryPolicy(**form.initial)
+        context["summary"] = list(describe_policy(policy, letters)) if policy else []
+        return super().render_change_form(request, context, *args, **kwargs)
 
     def apply_side_effects(self, before: RecoveryPolicy | None, after: RecoveryPolicy | None) -> Mapping[str, Any]:
         change = PolicyChange(before=before, after=after)

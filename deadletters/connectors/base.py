@@ -247,6 +247,7 @@ class Connector:
         name: The key in the CONNECTORS setting. It is the source of the connector's letters.
         label: The name of the other system, for display.
         message_format: "celery" if all its messages are for Celery workers. Edits are then limited to arguments.
+        reason_labels: The failure reasons that its letters can have, in the other system's terms. Empty for any.
         polls: Whether the periodic task and `dead_letters import` call `fetch`.
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
@@ -260,6 +261,7 @@ class Connector:
 
     label: ClassVar[str] = ""
     message_format: ClassVar[str] = ""
+    reason_labels: ClassVar[Mapping[int, str]] = {}
     polls: bool = True
     imports_exclusively: ClassVar[bool] = True
     supports_edits: ClassVar[bool] = True

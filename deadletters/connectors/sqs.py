@@ -14,7 +14,7 @@ from typing import Any
 
 from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
-from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.aws_errors import read_failure
 from deadletters.connectors.base import Route
@@ -60,6 +60,10 @@ class SQSConnector(BrokerConnector):
     """
 
     label = "Amazon SQS"
+    reason_labels = {
+        FailureReason.BROKER_DEAD_LETTER: "Moved to a dead-letter queue",
+        FailureReason.SERIALIZATION_ERROR: "Invalid message",
+    }
 
     def __init__(
         self,

@@ -7,6 +7,7 @@ from uuid import UUID
 
 from django.urls import NoReverseMatch
 
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.client import check_task
 from deadletters.conf import conf
 from deadletters.connectors.base import Connector
@@ -48,6 +49,14 @@ def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
 
 class WorkerConnector(Connector):
     """A source whose workers send heartbeats."""
+
+    reason_labels = {
+        FailureReason.MAX_ATTEMPTS_EXCEEDED: "Exception or rejection",
+        FailureReason.LEASE_EXPIRED: "Time limit or lost worker",
+        FailureReason.UNKNOWN: "Unregistered task or other failure",
+        FailureReason.SERIALIZATION_ERROR: "Invalid message",
+        FailureReason.POISON_REDELIVERY_LOOP: "Worker crash loop",
+    }
 
     def list_queues(self) -> Collection[str]:
         return self._list_consumed() | set(load_routes([self.name]).values())

@@ -1,6 +1,7 @@
 """Preview the effect of a policy change on existing letters."""
 
 import time
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -12,7 +13,7 @@ from django.forms.models import model_to_dict
 from deadletters.core.sections import load_section
 from deadletters.models import DeadLetter, RecoveryPolicy
 from deadletters.policies import apply, queries
-from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.decisions import Decision, LetterDecision, decide
 from deadletters.policies.queries import PolicyScope, ScanCursor
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
@@ -36,7 +37,8 @@ class Effect(StrEnum):
     MANUAL = "would no longer be automatic"
 
 
-Effects = Mapping[UUID, Effect | None]
+Decisions = Mapping[UUID, tuple[LetterDecision, LetterDecision]]
+"""The decisions for letters before and after a change."""
 
 _EFFECT_BY_DECISION = {
     Decision.DUE: Effect.DUE,
@@ -75,8 +77,12 @@ class PolicyChange:
 
 @dataclass(kw_only=True)
 class Simulation:
-    """The affected letters by effect. If `is_complete` is False, only the newest `scanned` letters were checked."""
+    """The affected letters by effect. If `is_complete` is False, only the newest `scanned` letters were checked.
 
+    `decisions` counts the open letters to which the changed policy then applies, whether they are affected or not.
+    """
+
+    decisions: Counter[Decision] = field(default_factory=Counter)
     letter_ids: dict[Effect, list[UUID]] = field(default_factory=dict)
     scanned: int = 0
     is_complete: bool = False
@@ -113,7 +119,7 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
     simulation = Simulation()
     seen: set[UUID] = set()
 
-    def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Effects, ScanCursor | None]:
+    def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Decisions, ScanCursor | None]:
         batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
         ids = [letter_id for letter_id in batch.ids if letter_id not in seen]
         if scope.message_type:  # The counts must not show whether a masked type matches a pattern.
@@ -123,7 +129,7 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
             ]
         old = decide(ids, now=now, policies=before)
         new = decide(ids, now=now, policies=after, reschedule=True)
-        return {pk: _get_effect(old[pk].decision, new[pk].decision) for pk in old if pk in new}, batch.cursor
+        return {pk: (old[pk], new[pk]) for pk in old if pk in new}, batch.cursor
 
     for scope in change.get_scopes():
         cursor: ScanCursor | None = None
@@ -134,13 +140,15 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
             batch = load_section("policy simulation", partial(load_batch, scope, cursor), seconds=remaining)
             if batch.value is None:
                 return simulation
-            effects, cursor = batch.value
+            decisions, cursor = batch.value
             if cursor is None:
                 break
-            seen.update(effects)
+            seen.update(decisions)
             simulation.scanned = len(seen)
-            for letter_id, effect in effects.items():
-                if effect:
+            for letter_id, (old, new) in decisions.items():
+                if change.after and new.policy_id and new.policy_id == change.after.pk:
+                    simulation.decisions[new.decision] += 1
+                if effect := _get_effect(old.decision, new.decision):
                     simulation.letter_ids.setdefault(effect, []).append(letter_id)
     simulation.is_complete = True
     return simulation

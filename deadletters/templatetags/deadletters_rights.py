@@ -36,6 +36,13 @@ def count_permitted(context: template.Context, row: GroupRow, status: str, permi
     return sum(by_source.get(source, {}).get(STATUSES[status], 0) for source in sources if source in allowed)
 
 
+@register.simple_tag(takes_context=True)
+def may_act_on(context: template.Context, row: GroupRow, *permissions: str) -> bool:
+    """Return True if the user has all of the permissions for one of the sources of a row's letters."""
+    allowed = rights.get_allowed_sources(context["request"].user, *permissions)
+    return any(source in allowed and row.source in (None, source) for source in row.all_sources.by_source)
+
+
 @register.inclusion_tag("deadletters/components/refusal.html", takes_context=True)
 def refusal(context: template.Context, sources: Iterable[str] | str | None, *permissions: str) -> dict[str, Any]:
     """Say why the user's limits forbid actions on one source, on several, or on all (None), if they do."""

@@ -28,6 +28,7 @@ class AuditFilterForm(FilterForm):
         for name in ("letter", "group", "run", "message", "size", "after"):
             self.fields[name].widget = forms.HiddenInput()
         self.fields["q"].widget = forms.SearchInput({"data-search": True})
+        self.fields["q"].label = _("Filter by text")
         self.fields["actor"].widget.attrs["list"] = "audit-users"
         for name in ("since", "until"):
             self.fields[name].help_text = ""  # The page shows one hint for both.

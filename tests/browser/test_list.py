@@ -23,8 +23,8 @@ def test_filtering_and_bulk_hold_work_without_javascript(open_page):
     page = open_page(java_script_enabled=False)
     sign_in(page, "olga")
 
-    page.get_by_role("searchbox").fill("type:order.placed")
-    page.get_by_role("button", name="Search", exact=True).click()
+    page.get_by_label("Filter", exact=True).fill("type:order.placed")
+    page.get_by_role("button", name="Filter", exact=True).click()
     page.get_by_label("All matching").check()
     page.locator("#selection").get_by_role("button", name="Hold").click()
     page.get_by_role("button", name="Hold 2 letters").click()

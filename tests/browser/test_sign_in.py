@@ -87,7 +87,7 @@ def test_polling_does_not_keep_an_idle_session_open(open_page, settings):
     sign_in(page, "olga", "/groups/")
 
     with page.expect_request(lambda request: "hx-request" in request.headers and "q=x" in request.url) as search:
-        page.get_by_role("searchbox").fill("x")
+        page.get_by_label("Filter by text").fill("x")
         page.keyboard.press("Enter")
     assert "x-user-activity" in search.value.headers
 

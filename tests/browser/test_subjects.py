@@ -26,7 +26,7 @@ def test_order_is_found_annotated_and_recovered(open_page, script):
 
     page.get_by_role("searchbox").fill(f"order {ORDER_ID}")
     page.get_by_role("button", name="Search").click()
-    page.locator(".subject-results a.subject").first.click()
+    page.locator("#subjects a.subject").first.click()
     expect(page.get_by_role("heading", level=1)).to_have_text(f"order {ORDER_ID}")
     expect(page.locator("[data-row]")).to_have_count(3)
     expect(page.locator("#related li")).to_have_count(3)

@@ -49,6 +49,7 @@ ACCESS_RULES = {
     "overview": page(),
     "overview_section": page(),
     "health_notice": fragment(),
+    "search": page(),
     "letter_list": page(),
     "letter_new_count": fragment(),
     "letter_count": fragment(),

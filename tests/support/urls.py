@@ -18,6 +18,7 @@ SECRET = "the secret of the letter"
 """A marker in the sample rows' errors and reasons, used to detect leaks to unauthorized users."""
 
 REQUIRED_QUERIES = dict.fromkeys(("subject_detail", "subject_add_note", "subject_erase"), "?type=order&id=42")
+REQUIRED_QUERIES["search"] = "?q=order"
 
 
 def get_patterns() -> dict[str, URLPattern]:

@@ -30,6 +30,7 @@ from amqp.exceptions import (
     ResourceLocked,
 )
 
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.client.messages import (
     ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
@@ -241,6 +242,11 @@ class RabbitMQConnector(BrokerConnector):
     """
 
     label = "RabbitMQ"
+    reason_labels = {
+        FailureReason.BROKER_DEAD_LETTER: "Rejected, expired or queue full",
+        FailureReason.POISON_REDELIVERY_LOOP: "Delivery limit reached",
+        FailureReason.SERIALIZATION_ERROR: "Invalid message",
+    }
     uses_default_exchange = True
 
     def __init__(

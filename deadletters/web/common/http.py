@@ -25,6 +25,7 @@ T = TypeVar("T")
 PAGE_URL_NAMES = {
     "overview",
     "overview_section",
+    "search",
     "letter_list",
     "bulk_confirm",
     "letter_detail",

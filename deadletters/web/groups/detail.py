@@ -229,6 +229,7 @@ def _render_page(
         "issue_url": sample and links.get_issue_url(group, sample, group_url),
         "comparisons": links.list_comparisons(group, [source] if source else list(header["row"].all_sources.by_source)),
         "fingerprints": lookup.get_fingerprints(group),
+        "has_alert_channels": bool(conf().alert_channels),
         "spans": trends.GROUP_SPANS,
         "span": span,
         "chart": trends.get_group_trend(group, span, now=now, source=source),

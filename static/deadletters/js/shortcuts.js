@@ -71,7 +71,8 @@ function step(direction) {
 }
 
 const rowCheckbox = () => currentRow()?.querySelector(ROW_CHECKBOX) ?? rows()[0]?.querySelector(ROW_CHECKBOX);
-const searchInput = () => document.querySelector("[data-search]");
+// A list's own filter comes before the search box in the header.
+const searchInput = () => document.querySelector("[data-search]") ?? document.getElementById("site-search");
 
 const SHORTCUTS = {
   "/": { isAvailable: searchInput, run: () => searchInput()?.select() },

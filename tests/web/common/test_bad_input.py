@@ -70,6 +70,7 @@ FILTERS = {
     "message_list": InboxFilter,
 }
 PARAMETERS = {
+    "search": ["q"],
     "letter_list": ["search"],
     "letter_detail": ["in", "before"],
     "letter_status": ["in", "seen"],

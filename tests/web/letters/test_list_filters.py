@@ -17,7 +17,7 @@ pytestmark = pytest.mark.django_db
 
 def search(client, url, text):
     """Type into the search bar of the list at `url` and submit it."""
-    return client.get("/letters/", {**get_form_data(client.get(url), "form[role=search]"), "search": text})
+    return client.get("/letters/", {**get_form_data(client.get(url), "main [role=search]"), "search": text})
 
 
 def test_each_filter_selects_only_matching_letters(page):

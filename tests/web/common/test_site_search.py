@@ -1,0 +1,61 @@
+"""The search box in the header."""
+
+from uuid import uuid4
+
+import pytest
+
+from deadletters.groups import rollup
+from deadletters.letters import search
+from deadletters.models import RecoveryStatus
+from tests.support.factories import create_letter
+from tests.support.html import get_links, select, select_one
+from tests.support.protocol import RemoteWorker
+
+pytestmark = pytest.mark.django_db
+
+
+def find(client, text):
+    rollup.roll_up()
+    search.update_index()
+    return client.get(select_one(client.get("/runs/"), "header [role=search]")["action"], {"q": text})
+
+
+def test_order_number_opens_the_order_even_if_it_was_recovered(page):
+    create_letter(subjects=[("order", "1042")], status=RecoveryStatus.RECOVERED)
+
+    assert find(page, " 1042 ").url == "/subject/?type=order&id=1042"
+
+
+@pytest.mark.parametrize("task_id", ["0a4bb4a6-5d0c-4b5e-9d37-1f6f2f4d8a11", "invoice-7"])
+def test_id_opens_the_letter(page, task_id):
+    letter = RemoteWorker().fail(id=task_id)
+
+    assert find(page, task_id).url == find(page, str(letter.pk)).url == letter.get_absolute_url()
+
+
+def test_pasted_error_is_searched_as_text(page):
+    error = 'ValueError: status:unknown "' + "very " * 50 + "long"
+    letter = create_letter(error=error)
+
+    assert str(letter.pk) in page.get(find(page, error).url).text
+
+
+def test_text_with_several_meanings_shows_them_all(page):
+    create_letter(subjects=[("order", "404")])
+    letters = [create_letter(error="HTTPError: 404"), RemoteWorker().fail(id="404")]
+
+    response = find(page, "404")
+
+    assert get_links(response, "#subjects .subject") == ["/subject/?type=order&id=404"]
+    assert all(select(response, f"#letters a[href*='{letter.pk}']") for letter in letters)
+
+
+def test_a_guess_at_a_secret_is_not_confirmed(page):
+    secret = f"amqp://shop:{uuid4().hex}@broker"
+    create_letter(subjects=[("url", secret)], error=f"OSError: {secret}")
+    RemoteWorker().fail(id=secret)
+
+    response = find(page, secret)
+
+    assert response.status_code == 200
+    assert not select(response, "[data-row]")

@@ -1,0 +1,148 @@
+"""Adding a recovery policy or an alert rule from the page of a group."""
+
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.contrib.auth.models import Group
+from django.utils import timezone
+
+from deadletters.admin import policy_terms
+from deadletters.alerts.conditions import CONDITIONS
+from deadletters.common.failures.warnings import CAUGHT_WARNING
+from deadletters.groups import rollup
+from deadletters.models import AlertRule, DeadLetter, GroupFingerprint, RecoveryPolicy, SourceLimit
+from deadletters.policies import apply
+from deadletters.recovery.dispatcher import dispatch_runs
+from tests.support.admin_rows import admin_url
+from tests.support.factories import create_letter, create_user
+from tests.support.html import get_form_data, get_links, get_text, select
+from tests.support.protocol import RemoteWorker
+from tests.support.scheduling import create_grouped_letter, refreshed, scan
+
+pytestmark = pytest.mark.django_db
+
+FORM = "#recoverypolicy_form"
+TIME_LIMIT = {"source_reason": "soft_time_limit_exceeded", "error": "SoftTimeLimitExceeded"}
+
+
+@pytest.fixture
+def lead(signed_in, settings):
+    settings.DEADLETTERS = {
+        **settings.DEADLETTERS,
+        "ALERT_CHANNELS": {"on-call": "json://127.0.0.1:9"},
+        "BASE_URL": "https://example.com",
+    }
+    return signed_in(create_user("lea", "Leads", is_staff=True))
+
+
+def get_offers(client, letter):
+    rollup.roll_up()
+    group = GroupFingerprint.objects.get(fingerprint=letter.error_fingerprint).group
+    return get_links(client.get(group.get_absolute_url()), "#automation a")
+
+
+def test_prefilled_policy_recovers_the_open_letters_and_the_next_failure(lead):
+    worker = RemoteWorker()
+    first = worker.fail(id="first", **TIME_LIMIT)
+    others = [worker.fail(id="type", type="billing.refund", **TIME_LIMIT), worker.fail(id="reason")]
+    url = get_offers(lead, first)[0]
+
+    assert lead.post(url, get_form_data(lead.get(url), FORM)).status_code == 302
+
+    apply.process_updates(seconds=60)
+    second = worker.fail(id="second", **TIME_LIMIT)
+    rollup.roll_up()
+    assert [bool(refreshed(letter).next_recovery_at) for letter in (first, second, *others)] == [1, 1, 0, 0]
+    DeadLetter.objects.exclude(next_recovery_at=None).update(next_recovery_at=timezone.now() - timedelta(minutes=1))
+    scan()
+    dispatch_runs(5)
+    assert {recovery["id"] for recovery in worker.claim()} & {"first", "second"}
+
+
+@pytest.mark.parametrize("fields", [{"cause": "terminal"}, {"source_table": "broker", "cause": "unreadable"}])
+def test_prefilled_policy_matches_a_letter_of_a_queue(lead, fields):
+    letter = create_grouped_letter(**fields)
+    url = get_offers(lead, letter)[0]
+
+    lead.post(url, get_form_data(lead.get(url), FORM))
+    apply.process_updates(seconds=60)
+
+    assert refreshed(letter).next_recovery_at
+
+
+def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypatch):
+    worker = RemoteWorker()
+    worker.fail(id="other group", error="OSError")
+    worker.fail(id="logged", warnings=[CAUGHT_WARNING])
+    DeadLetter.objects.filter(pk=worker.fail(id="held").pk).update(recovery_status=2, operator_disposition=2)
+    RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", is_automatic=False)
+    url = get_offers(lead, worker.fail())[0]
+
+    summary = get_text(lead.get(url), "#policy-summary")
+    monkeypatch.setattr(policy_terms, "COUNT_SECONDS", 0)
+
+    assert "For 2 open letters" in summary
+    assert "1 open letter with a warning" in summary
+    assert "Never billing" in summary
+    assert "at least" in get_text(lead.get(url), "#policy-summary")
+
+
+def test_form_offers_only_the_choices_of_the_source(lead):
+    url = get_offers(lead, RemoteWorker().fail(**TIME_LIMIT))[0]
+
+    form = lead.get(url)
+    rejected = lead.post(url, get_form_data(form, FORM) | {"failure_reason": "8"})
+
+    assert get_text(form, "#id_failure_reason [selected]").startswith("Time limit")
+    assert not select(form, "select#id_cause, #id_failure_reason [value='8']")
+    assert rejected.context["adminform"].form.has_error("failure_reason", "no_match")
+
+
+def test_existing_policy_keeps_values_that_are_not_offered(lead):
+    RemoteWorker()
+    policy = RecoveryPolicy.objects.create(name="old", source="billing", failure_reason=8, is_automatic=False)
+    url = admin_url(RecoveryPolicy, "change", policy.pk)
+
+    lead.post(url, get_form_data(lead.get(url), FORM) | {"name": "new"})
+
+    policy.refresh_from_db()
+    assert (policy.name, policy.cause, policy.failure_reason) == ("new", "", 8)
+
+
+def test_link_opens_the_policy_that_the_letters_already_have(lead):
+    url = get_offers(lead, create_letter())[0]
+    lead.post(url, get_form_data(lead.get(url), FORM))
+
+    response = lead.get(url, follow=True)
+
+    assert response.context["original"] == RecoveryPolicy.objects.latest("pk")
+
+
+def test_masked_type_is_not_prefilled(lead):
+    secret = uuid4().hex
+    response = lead.get(get_offers(lead, create_letter(message_type=f"amqp://shop:{secret}@broker"))[0])
+
+    assert secret not in response.text
+    assert not select(response, "#policy-summary")
+
+
+def test_prefilled_alert_rule_reports_the_next_failure(lead):
+    worker = RemoteWorker()
+    url = get_offers(lead, worker.fail())[1]
+
+    lead.post(url, get_form_data(lead.get(url), "#alertrule_form"))
+
+    rule = AlertRule.objects.get()
+    assert len(list(CONDITIONS[rule.kind](rule, timezone.now()))) == 1
+
+
+def test_links_are_offered_only_to_users_who_can_save_the_forms(lead, signed_in):
+    letter = create_letter()
+    refused = [create_user("otto", "Operators", is_staff=True), create_user("leo", "Leads")]
+    assert [get_offers(signed_in(user), letter) for user in refused] == [[], []]
+
+    SourceLimit.objects.create(auth_group_id=Group.objects.get(name="Deadletters Leads").pk, sources=["billing"])
+    assert get_offers(lead, letter) == []
+    url = get_offers(lead, RemoteWorker().fail())[0]
+    assert lead.post(url, get_form_data(lead.get(url), FORM)).status_code == 302
