@@ -7,8 +7,8 @@ from uuid import UUID
 
 from django.urls import NoReverseMatch
 
-from deadletters.common.failures.reasons import FailureReason
 from deadletters.client import check_task
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.conf import conf
 from deadletters.connectors.base import Connector
 from deadletters.models import DeadLetter, SourceWorker

@@ -30,7 +30,6 @@ from amqp.exceptions import (
     ResourceLocked,
 )
 
-from deadletters.common.failures.reasons import FailureReason
 from deadletters.client.messages import (
     ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
@@ -38,6 +37,7 @@ from deadletters.client.messages import (
     get_own_token,
     restart_task,
 )
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
