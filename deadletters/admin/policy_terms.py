@@ -80,8 +80,9 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
             f"It does not apply to {missed:,} of the group's newest {len(ids):,} letters, which have another source,"
             " type or reason, or a more specific policy."
         )
-    if any(new[pk].decision == Decision.GROUP_HELD for pk in covered):
-        yield "The group is held, so its letters are not recovered until you release it."
+    newest = new[ids[0]].decision if ids[0] in covered else None
+    if newest in (Decision.HAS_WARNINGS, Decision.LINKED_TASK, Decision.UNSUPPORTED, Decision.GROUP_HELD):
+        yield f"The group's next failure may not be recovered: its newest letter has {_OBSTACLES[newest]}."
     for other in before:
         if (other.source or other.message_type) and any(old[pk].policy_id == other.pk for pk in covered):
             kind = "automatic" if other.is_automatic else "manual"

@@ -57,7 +57,7 @@ def test_prefilled_policy_recovers_the_open_letters_and_the_next_failure(lead):
     DeadLetter.objects.exclude(next_recovery_at=None).update(next_recovery_at=timezone.now() - timedelta(minutes=1))
     scan()
     dispatch_runs(5)
-    assert {recovery["id"] for recovery in worker.claim()} & {"first", "second"}
+    assert {recovery["id"] for recovery in worker.claim()} == {"first", "second"}
 
 
 @pytest.mark.parametrize("fields", [{"cause": "terminal"}, {"source_table": "broker", "cause": "unreadable"}])
@@ -86,6 +86,15 @@ def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypat
     assert "1 open letter with a warning" in summary
     assert "Never billing" in summary
     assert "at least" in get_text(lead.get(url), "#policy-summary")
+
+
+def test_summary_warns_of_a_group_that_is_never_recovered_automatically(lead):
+    url = get_offers(lead, RemoteWorker().fail(source_reason="worker_died"))[0]
+
+    summary = get_text(lead.get(url), "#policy-summary")
+
+    assert "For 0 open letters" in summary
+    assert "next failure" in summary
 
 
 def test_form_offers_only_the_choices_of_the_source(lead):
