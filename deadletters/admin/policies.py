@@ -107,7 +107,8 @@ class PolicyForm(OptimisticLockForm):
 
     def _check_reason(self, source: str) -> None:
         reason = self.cleaned_data.get("failure_reason")
-        if reason in (None, *get_reason_labels(source)) or not {"source", "failure_reason"} & {*self.changed_data}:
+        is_changed = "source" in self.changed_data or "failure_reason" in self.changed_data
+        if reason is None or reason in get_reason_labels(source) or not is_changed:
             return
         # A worker that is not Celery's can report any reason.
         if not DeadLetter.objects.filter(source_table=source, failure_reason=reason).exists():
