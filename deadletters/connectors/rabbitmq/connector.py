@@ -37,6 +37,7 @@ from deadletters.client.messages import (
     get_own_token,
     restart_task,
 )
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
@@ -241,6 +242,11 @@ class RabbitMQConnector(BrokerConnector):
     """
 
     label = "RabbitMQ"
+    reason_labels = {
+        FailureReason.BROKER_DEAD_LETTER: "Rejected, expired or queue full",
+        FailureReason.POISON_REDELIVERY_LOOP: "Delivery limit reached",
+        FailureReason.SERIALIZATION_ERROR: "Invalid message",
+    }
     uses_default_exchange = True
 
     def __init__(
