@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import cache
 from typing import Any, ClassVar, Self
 from urllib.parse import urlencode
 
@@ -144,12 +145,14 @@ class ListFilter:
         return filters
 
     @classmethod
-    def get_form_fields(cls) -> dict[str, TextField]:
+    @cache
+    def get_form_fields(cls) -> Mapping[str, TextField]:
         """Return the form fields of all terms and options, by parameter name."""
         return {field.name: field.metadata["form_field"] for field in dataclasses.fields(cls) if field.metadata}
 
     @classmethod
-    def get_term_fields(cls) -> dict[str, TextField]:
+    @cache
+    def get_term_fields(cls) -> Mapping[str, TextField]:
         """Return the form fields of the terms, by parameter name, in display order."""
         fields = dataclasses.fields(cls)
         return {field.name: field.metadata["form_field"] for field in fields if field.metadata.get("is_term")}
@@ -222,9 +225,10 @@ class TimeRangeFilter(ListFilter):
     until: str = term(TimeField(label=_("Until"), help_text=_("End of the time range, such as 24h or 2026-01-31")))
 
     @classmethod
-    def get_term_fields(cls) -> dict[str, TextField]:
+    @cache
+    def get_term_fields(cls) -> Mapping[str, TextField]:
         """List the time range after the terms of the subclass."""
-        fields = super().get_term_fields()
+        fields = dict(super().get_term_fields())
         time_range = {name: fields.pop(name) for name in ("since", "until")}
         return fields | time_range
 

@@ -167,6 +167,8 @@ def read_letters(
     letter_ids: Sequence[UUID], *, smallest_first: bool = False
 ) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
     """Yield the letters that exist, for `mask_letter`, or the error that reading one has caused. Few are in memory."""
+    if not letter_ids:
+        return
     columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
     size: Any = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
     batches: list[list[UUID]] = []

@@ -12,6 +12,7 @@ from django.template.defaultfilters import stringfilter
 from django.template.loader import render_to_string
 from django.templatetags.static import static
 from django.urls import reverse
+from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.text import Truncator
 from django.utils.timezone import get_current_timezone
@@ -51,6 +52,7 @@ MAX_LINKED_SUBJECT_LENGTH = 1_000
 
 MAX_COUNTED = 10_000
 
+_TIME = '<time class="{}" datetime="{}" title="{}">{}</time>'  # A template would take several times as long.
 _STATUS_SLUGS = {status: name.replace("_", "-") for name, status in STATUSES.items()}
 _CAUSE_LABELS = {
     "attempts_exhausted": gettext_lazy("All delivery attempts failed."),
@@ -98,7 +100,7 @@ def relative_time(timestamp: datetime | None, now: datetime) -> SafeString | str
         return "–"
     utc = timestamp.astimezone(UTC)
     tooltip = f"{utc:%Y-%m-%d %H:%M:%S} UTC"
-    return _render_inline("time", css_class="ago", iso=utc.isoformat(), tooltip=tooltip, text=ago(timestamp, now))
+    return format_html(_TIME, "ago", utc.isoformat(), tooltip, ago(timestamp, now))
 
 
 @register.simple_tag
@@ -106,7 +108,7 @@ def absolute_time(timestamp: datetime) -> SafeString:
     """Render a UTC timestamp. times.js converts it to the viewer's time zone."""
     utc = timestamp.astimezone(UTC)
     tooltip, text = f"{utc:%Y-%m-%d %H:%M:%S.%f} UTC", f"{utc:%Y-%m-%d %H:%M:%S} UTC"
-    return _render_inline("time", css_class="clock", iso=utc.isoformat(), tooltip=tooltip, text=text)
+    return format_html(_TIME, "clock", utc.isoformat(), tooltip, text)
 
 
 @register.inclusion_tag("deadletters/components/state_chip.html")
@@ -120,12 +122,9 @@ def status_chip(status: int) -> dict[str, Any]:
 @lru_cache(maxsize=128)
 def icon(name: str) -> SafeString:
     """Render a decorative icon from the sprite. Cached because list rows repeat the same icons."""
-    return _render_inline("icon", sprite=static("deadletters/img/icons.svg"), name=name)
-
-
-def _render_inline(component: str, **context: str) -> SafeString:
-    """Render a component without the surrounding line breaks, which would show as a space before punctuation."""
-    return SafeString(render_to_string(f"deadletters/components/{component}.html", context).strip())
+    context = {"sprite": static("deadletters/img/icons.svg"), "name": name}
+    # The surrounding line breaks would show as a space before punctuation.
+    return SafeString(render_to_string("deadletters/components/icon.html", context).strip())
 
 
 @register.filter

@@ -1,63 +1,129 @@
 """Template tags for the letter list and its rows."""
 
-from collections.abc import Sequence
-from typing import Any, cast
+from collections.abc import Callable, Sequence
+from functools import cache
+from operator import attrgetter
+from typing import Any, NamedTuple, cast
+from urllib.parse import urlencode
+from uuid import UUID
 
 from django import template
 from django.template.base import FilterExpression, Parser, Token
+from django.urls import reverse
+from django.utils.html import escape
 from django.utils.translation import gettext as _
 
-from deadletters.core.labels import letter_count
+from deadletters.core.labels import display_name, letter_count, source_label
 from deadletters.filters import LetterFilter
-from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS, Action, get_buttons
+from deadletters.letters.actions import ACTIONS, TRIAGE_COLUMNS, get_buttons
 from deadletters.letters.queries.counts import LetterCount
+from deadletters.letters.queries.rows import LetterRow
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from deadletters.templatetags.deadletters import failure_label, relative_time, subject_link, without_module
 from deadletters.web.common.http import get_list_url
 
 register = template.Library()
 
+_get_triage_key = attrgetter("source_table", *TRIAGE_COLUMNS)
+"""Returns the values that decide a row's status and actions."""
+
 
 class _OncePerNode(template.Node):
-    def __init__(self, keys: Sequence[FilterExpression], nodelist: template.NodeList) -> None:
-        self.keys, self.nodelist = keys, nodelist
+    def __init__(self, key: FilterExpression, nodelist: template.NodeList) -> None:
+        self.key, self.nodelist = key, nodelist
 
     def render(self, context: template.Context) -> str:
-        fragments: Any = context.get("fragments", {})
-        key = (self, *(expression.resolve(context) for expression in self.keys))
-        if key not in fragments:
-            fragments[key] = self.nodelist.render(context)
-        return cast(str, fragments[key])
+        key: Any = (self, self.key.resolve(context))
+        if key not in context.render_context:
+            context.render_context[key] = self.nodelist.render(context)
+        return cast(str, context.render_context[key])
 
 
 @register.tag
 def once_per(parser: Parser, token: Token) -> template.Node:
-    """Render a block once for each combination of its arguments, which must be all that the block depends on.
-
-    The rows of a list are mostly alike, and rendering them takes most of its time. The results are kept in the context
-    variable `fragments`; see `new_fragments`.
-    """
+    """In a loop, render a block once for each value of the argument. Nothing else in the block may vary."""
     nodelist = parser.parse(["endonce_per"])
     parser.delete_first_token()
-    return _OncePerNode([parser.compile_filter(bit) for bit in token.split_contents()[1:]], nodelist)
+    return _OncePerNode(parser.compile_filter(token.split_contents()[1]), nodelist)
 
 
-@register.simple_tag
-def new_fragments() -> dict[object, str]:
-    """Return an empty store for `once_per`."""
-    return {}
+class _Status(NamedTuple):
+    value: int
+    note: str
+    owner: str | None
 
 
-@register.filter
-def failure_key(letter: DeadLetter) -> tuple[object, ...]:
-    """Return the values that a row shows below its error."""
-    origin = (letter.message_type, letter.source_table, letter.destination, letter.perspective_name)
-    return (*origin, letter.failure_reason, letter.source_reason, letter.cause, letter.occurrence_count)
+@register.simple_tag(takes_context=True)
+def describe_rows(context: template.Context, rows: Sequence[LetterRow]) -> list[dict[str, Any]]:
+    """Return the masked values that `letters/_rows.html` shows. Those that rows have in common are computed once."""
+    user, now, filters = context["request"].user, context["now"], context.get("filters")
+    message, show_actions = context.get("row_message"), context.get("show_actions")
+    query = f"?{urlencode({'in': filters.query()})}" if filters else ""
+    detail_url, action_url, poll_url = map(_reverse_for_any_id, ("letter_detail", "letter_row_action", "letter_row"))
+    get_name = cache(lambda text: escape(display_name(text)))
+    get_route = cache(_describe_route)
+    triage: dict[object, dict[str, Any]] = {}
+    described = []
+    for row in rows:
+        letter = row.letter
+        letter_id, version, times = str(letter.pk), str(letter.row_version), letter.occurrence_count
+        if (key := _get_triage_key(letter)) not in triage:
+            triage[key] = _describe_triage(letter, user)
+        is_polled = letter.recovery_status == RecoveryStatus.RECOVERING and show_actions
+        described.append(
+            {
+                "id": escape(letter_id),  # Once, rather than at each use.
+                "version": version,
+                "url": detail_url(letter_id) + query,
+                "action_url": escape(action_url(letter_id)),
+                "poll_url": f"{poll_url(letter_id)}?row_version={version}" if is_polled else "",
+                "error": get_name(without_module(letter.error_line)) if letter.error_line else _("No error message"),
+                "type": get_name(letter.message_type),
+                "reason": failure_label(letter),
+                "route": get_route(letter.source_table, letter.destination or letter.perspective_name),
+                "repeated": _("Dead-lettered %(times)s times") % {"times": times} if times > 1 else "",
+                "message": message,
+                "subject": row.subject and subject_link(row.subject.type, row.subject.id),
+                "more_subjects": f"+{row.more_subjects}" if row.more_subjects else "",
+                "time": relative_time(letter.dead_lettered_at, now),
+                **triage[key],
+            }
+        )
+    return described
 
 
-@register.filter
-def triage_key(letter: DeadLetter) -> tuple[object, ...]:
-    """Return the values that decide a row's status and actions."""
-    return (letter.source_table, *(getattr(letter, name) for name in TRIAGE_COLUMNS))
+def _reverse_for_any_id(name: str) -> Callable[[str], str]:
+    """Return a function from a letter's ID to its URL, which is much faster than calling `reverse()` for each."""
+    placeholder = str(UUID(int=0))
+    start, _id, end = reverse(f"deadletters:{name}", args=[placeholder]).rpartition(placeholder)
+    return lambda letter_id: start + letter_id + end
+
+
+def _describe_route(source: str, destination: str | None) -> str:
+    name = display_name(source_label(source))
+    return f"{name} → {display_name(destination)}" if destination else name
+
+
+def _describe_triage(letter: DeadLetter, user: Any) -> dict[str, Any]:
+    """Return a letter's status, and the actions without input that the user can apply to it."""
+    actions = [action for action in get_buttons(letter) if not action.fields and action.is_permitted(user, letter)]
+    return {
+        "status": _Status(letter.recovery_status, _get_status_note(letter), letter.owner),
+        "can_recover": ACTIONS["recover"].applies_to(letter) and ACTIONS["recover"].is_permitted(user, letter),
+        "menu": tuple((action.name, str(action.label), action.key) for action in actions),
+    }
+
+
+def _get_status_note(letter: DeadLetter) -> str:
+    """Describe an operator's decision that the status alone does not show. Returns "" if there is none."""
+    if letter.recovery_status == RecoveryStatus.HELD and letter.held_by_group:
+        return _("With its group")
+    is_recovering = letter.recovery_status == RecoveryStatus.RECOVERING
+    if is_recovering and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
+        return _("Hold if it fails")
+    if is_recovering and letter.operator_disposition == Disposition.MARK_PERMANENTLY_FAILED:
+        return _("Give up if it fails")
+    return ""
 
 
 @register.simple_tag
@@ -92,32 +158,3 @@ def recover_all_label(count: LetterCount | None) -> str:
     if count is None or count.is_capped or not count.is_recoverable_exact:
         return _("Recover all matching")
     return _("Recover %(letters)s") % {"letters": letter_count(count.recoverable)}
-
-
-@register.simple_tag(takes_context=True)
-def can_recover(context: template.Context, letter: DeadLetter) -> bool:
-    return ACTIONS["recover"].applies_to(letter) and ACTIONS["recover"].is_permitted(context["request"].user, letter)
-
-
-@register.filter
-def is_recovering(letter: DeadLetter) -> bool:
-    return letter.recovery_status == RecoveryStatus.RECOVERING
-
-
-@register.simple_tag(takes_context=True)
-def row_actions(context: template.Context, letter: DeadLetter) -> Sequence[Action]:
-    """Return the triage actions without input that the user can apply to a letter."""
-    user = context["request"].user
-    return [action for action in get_buttons(letter) if not action.fields and action.is_permitted(user, letter)]
-
-
-@register.filter
-def status_note(letter: DeadLetter) -> str:
-    """Describe an operator's decision that the status alone does not show. Returns "" if there is none."""
-    if letter.recovery_status == RecoveryStatus.HELD and letter.held_by_group:
-        return _("With its group")
-    if is_recovering(letter) and letter.operator_disposition == Disposition.HOLD_INDEFINITELY:
-        return _("Hold if it fails")
-    if is_recovering(letter) and letter.operator_disposition == Disposition.MARK_PERMANENTLY_FAILED:
-        return _("Give up if it fails")
-    return ""

@@ -101,15 +101,13 @@ def _render_row(request: HttpRequest, row: LetterRow, *, message: str = "", is_e
     except ValidationError:
         filters = LetterFilter()
     context = {
-        "row": row,
-        "letter": row.letter,
+        "rows": [row],
         "now": timezone.now(),
         "filters": filters,
-        "list_query": filters.query(),
         "selection_form": "selection" if can_act(request.user) else "",
         "show_actions": True,
         "row_message": message,
         "is_error": is_error,
     }
     status = HTTPStatus.CONFLICT if is_error else HTTPStatus.OK
-    return render(request, "deadletters/letters/_row.html", context, status=status)
+    return render(request, "deadletters/letters/_rows.html", context, status=status)
