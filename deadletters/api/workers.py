@@ -64,7 +64,7 @@ _upload_ended = threading.Condition()
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id"], str),
     **dict.fromkeys(["destinations", "brokers", "warnings", "fail_on_logged_error", "checks"], list),
-    **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence"], int),
+    **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence", "counts_age"], int),
     "routes": dict,
     "task_counts": dict,
     "is_stopped": bool,
@@ -220,6 +220,7 @@ class Heartbeat(serializers.Serializer):
     warnings = ListField(child=CharField(), required=False)
     task_counts = DictField(child=DictField(child=IntegerField()), required=False, help_text="New outcomes by task.")
     counts_sequence = IntegerField(required=False, help_text="The counts are added only if this number has grown.")
+    counts_age = IntegerField(required=False, help_text="The seconds since the oldest outcome in the counts.")
     fail_on_logged_error = ListField(child=CharField(), required=False)
     checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
     is_stopped = BooleanField(required=False)

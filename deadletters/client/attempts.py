@@ -30,7 +30,7 @@ from celery.exceptions import (
 from kombu.exceptions import EncodeError, OperationalError
 
 from deadletters.client import journal
-from deadletters.client.caught import CaughtErrors, RecordFactory, current_errors
+from deadletters.client.caught import CaughtErrors, current_errors
 from deadletters.client.chords import avoid_second_count
 from deadletters.client.error_classes import list_error_classes
 from deadletters.client.messages import (
@@ -44,6 +44,7 @@ from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
 from deadletters.common.failures.warnings import CAUGHT_WARNING
+from deadletters.common.log_records import RecordFactory
 from deadletters.common.tokens import TOKEN_HEADER
 
 WORK_DONE_WARNING = (

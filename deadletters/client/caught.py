@@ -1,32 +1,26 @@
-"""Notice the errors that a task catches, and then logs or passes to `report_failure()`.
-
-A handler on the root logger would miss Celery's task loggers, and others that do not propagate. The log record factory
-sees every record.
-"""
+"""Notice the errors that a task catches, and then logs or passes to `report_failure()`."""
 
 import inspect
 import logging
 import sys
-from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from itertools import dropwhile, takewhile
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, ClassVar
+from typing import Any
 
 from celery import Task
 
 from deadletters.client.error_classes import list_error_classes
 from deadletters.common.exceptions import LoggedError, ReportedFailure
 from deadletters.common.failures.failure import Failure, attribution, get_active_contexts
+from deadletters.common.log_records import RecordFactory
 from deadletters.common.text import excerpt, safe_str, unprintable
 
 _TRACE_MODULE = "celery.app.trace"
 _SIGNAL_MODULE = "celery.utils.dispatch.signal"
 _INFRASTRUCTURE = ("amqp.", "billiard.", "celery.", "kombu.", "opentelemetry.", "sentry_sdk.", "deadletters.client.")
-_MAX_FACTORIES = 20
 _MAX_MESSAGE_LENGTH = 2_000
 
 Stack = list[tuple[FrameType, int]]
@@ -145,33 +139,12 @@ def report_failure(error: BaseException | str | None = None) -> None:
         errors.add(None, _get_stack(), text=text)
 
 
-class RecordFactory:
-    """Returns the records of the previous factory unchanged, and shows errors to the current attempt."""
+def _add_record(record: logging.LogRecord) -> None:
+    if (errors := current_errors.get()) and errors.task is not None:
+        errors.add_record(record)
 
-    count: ClassVar[int] = 0
 
-    def __init__(self, previous: Callable[..., logging.LogRecord]) -> None:
-        self.previous = previous
-
-    @classmethod
-    def install(cls) -> None:
-        """Call this before each task, because the application can replace the factory at any time."""
-        factory = logging.getLogRecordFactory()
-        if type(factory) is not cls and cls.count < _MAX_FACTORIES:  # The application may wrap ours in the same way.
-            cls.count += 1
-            logging.setLogRecordFactory(cls(factory))
-
-    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
-        record = self.previous(*args, **kwargs)
-        # makeLogRecord(), which rebuilds the records of other processes, passes no level.
-        if (record.levelno or 0) >= logging.ERROR and (errors := current_errors.get()) and errors.task is not None:
-            with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
-                errors.add_record(record)
-        return record
-
-    def __mro_entries__(self, _bases: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Support `class Record(logging.getLogRecordFactory())`."""
-        return (self.previous,)
+RecordFactory.listeners.append(_add_record)
 
 
 def _get_module(frame: FrameType) -> str:
@@ -181,7 +154,9 @@ def _get_module(frame: FrameType) -> str:
 def _get_stack() -> Stack:
     """Return the stack down to the call of a logger or of `report_failure()`, without any record factories."""
     stack = reversed(list(walk_stack(inspect.currentframe())))
-    return list(takewhile(lambda entry: _get_module(entry[0]) not in ("logging", __name__), stack))
+    return list(
+        takewhile(lambda entry: _get_module(entry[0]) not in ("logging", RecordFactory.__module__, __name__), stack)
+    )
 
 
 def _is_own_code(task: Task, stack: Stack) -> bool:

@@ -1,7 +1,9 @@
 """Count the outcomes of each task, for the heartbeats."""
 
 import json
+import math
 import threading
+import time
 from collections import Counter, defaultdict
 from typing import Any, Literal
 
@@ -20,18 +22,17 @@ class TaskCounter:
         self.waiting: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self.batch: dict[str, Counter[str]] = {}
         self.sequence = 0
+        self.waiting_since: dict[str, float] = {}
+        self.batch_since: list[float] = []
 
     def add(self, task_name: str, kind: Literal["succeeded", "failed", "logged_error"]) -> None:
         with self.lock:
-            counts = self.waiting[task_name[:MAX_NAME_LENGTH]]
-            counts[kind] += 1
-            if kind == "failed":
-                counts["succeeded_since_failure"] = 0
-            elif kind == "succeeded" and "failed" in counts:
-                counts["succeeded_since_failure"] += 1
+            name = task_name[:MAX_NAME_LENGTH]
+            self.waiting_since.setdefault(name, time.monotonic())
+            self.waiting[name][kind] += 1
 
     def get_batch(self) -> dict[str, Any]:
-        """Return the fields of a heartbeat. They stay the same until `confirm_batch()`."""
+        """Return the fields of a heartbeat. The counts stay the same until `confirm_batch()`."""
         if self.waiting and not self.batch:
             self.sequence += 1
             size = 0
@@ -41,7 +42,9 @@ class TaskCounter:
                     if size > MAX_BATCH_BYTES:
                         break
                     self.batch[name] = self.waiting.pop(name)
-        return {"counts_sequence": self.sequence, "task_counts": self.batch}
+                    self.batch_since.append(self.waiting_since.pop(name))
+        age = math.ceil(time.monotonic() - min(self.batch_since)) if self.batch else 0
+        return {"counts_sequence": self.sequence, "task_counts": self.batch, "counts_age": age}
 
     def confirm_batch(self) -> None:
-        self.batch = {}
+        self.batch, self.batch_since = {}, []

@@ -26,6 +26,9 @@ MAX_DESTINATIONS = 1_000
 MAX_BROKERS = 50
 MAX_PATTERNS = 200
 
+TRANSIT_SECONDS = 5
+"""Added to the age of counts, for the request's journey and for a worker's clock that is slightly behind."""
+
 _MAX_COUNT = 10**15  # The sum over a source's workers still fits a bigint.
 
 
@@ -61,13 +64,14 @@ def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_
         status: Fields of `SourceWorker` that the worker has reported. They are truncated, escaped and masked.
     """
     sequence, counts = status.pop("counts_sequence", None), status.pop("task_counts", None)
+    age = max(status.pop("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS
     _save_worker(source, worker_id, max_gap, {name: _CLEANERS[name](value) for name, value in status.items()})
     if sequence is not None:
         sequence = min(max(sequence, 0), _MAX_COUNT)
         worker = SourceWorker.objects.filter(source=source, worker_id=worker_id)
         with transaction.atomic():  # A repeated heartbeat waits for the first, and then updates nothing.
             if worker.exclude(counts_sequence__gte=sequence).update(counts_sequence=sequence) and counts:
-                add_counts(source, counts)
+                add_counts(source, counts, age)
 
 
 def _save_worker(source: str, worker_id: UUID, max_gap: timedelta, values: Mapping[str, Any]) -> None:

@@ -13,6 +13,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.tokens import format_token
+from deadletters.connectors import task_counts
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.core import wakeups
@@ -119,6 +120,9 @@ class Store:
             updated_items += fetch_value("SELECT deadletters_settle_delayed(%s)", [json.dumps(delays)])
         if updated_items:
             wakeups.wake_dispatcher()
+
+    def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
+        task_counts.add_counts(source, counts, age)
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Mark the letter of a published message as redelivered; see `deadletters_settle_late_publish`."""

@@ -73,14 +73,15 @@ class SourceToken(models.Model):
 
 
 class TaskCount(models.Model):
-    """The outcomes of one task that were reported in one hour. An attempt that is retried has no outcome.
+    """The outcomes of one task in the batches that began in one hour. An attempt that is retried has no outcome.
 
     Attributes:
         source: The `source_table` of the task's letters.
-        task: Their `message_type`. Not masked.
+        task: Their `message_type`, or the name of a perspective. Not masked.
+        started_at: No outcome is older than this. None means `hour`.
         logged_error: The runs that returned after logging an error, unless the task is opted in and so has failed.
-        succeeded_since_failure: The successes after this hour's last failure, or all of them if it has none. The
-            outcomes of different workers are ordered by their heartbeats.
+        succeeded_since_failure: The successes in the batches that began after `failure_reported_at`. The order of
+            outcomes within a batch, or in batches that overlap, is unknown.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -91,6 +92,8 @@ class TaskCount(models.Model):
     failed = models.BigIntegerField()
     logged_error = models.BigIntegerField()
     succeeded_since_failure = models.BigIntegerField()
+    started_at = models.DateTimeField(null=True)
+    failure_reported_at = models.DateTimeField(null=True)
     last_logged_at = models.DateTimeField(null=True)
 
     class Meta:

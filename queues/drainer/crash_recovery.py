@@ -16,6 +16,7 @@ from queues.core.exceptions import PublishUnconfirmed, TimeLimitExceeded
 from queues.core.outcomes import OutcomeKind, RetryLimits
 from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
+from queues.drainer.counts import HandlerCounter
 from queues.drainer.crash_journal import State, is_from_earlier_boot, iter_abandoned, read_entries
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Delivery, Result
@@ -51,7 +52,7 @@ def recover_journal(directory: Path) -> None:
 
     This can be repeated after an interruption: it only changes messages that are still held under their lease.
     """
-    entries = read_entries(directory)
+    entries, counter = read_entries(directory), HandlerCounter()
     state_counts = Counter(state for entry in entries for state in entry.states.values())
     for entry in entries:
         lease = entry.lease
@@ -75,13 +76,14 @@ def recover_journal(directory: Path) -> None:
             delivery = Delivery(lease, row, handler, limits)
             # A stream's lease outlives the result of one message, so the attempt number identifies a repetition.
             if row.attempts - row.was_started == entry.attempts[row.message_id]:
-                record.save([_get_result(delivery, entry.states[row.message_id], state_counts)])
+                counter.add(record.save([_get_result(delivery, entry.states[row.message_id], state_counts)]))
         if lease.queue.source == OUTBOX:
             lost = set(started) - {row.message_id for row in held}
             for message in entry.identities:
                 if message.message_id in lost and entry.states[message.message_id] is State.SUCCEEDED:
                     record.save_late_publish(message)
         lease.release(list(entry.states), entry.stream_ids)
+    counter.save()
 
 
 def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:

@@ -60,6 +60,7 @@ class Delivery:
     deadline: float | None = None
     may_have_secrets: bool = True
     runs_once: bool = False
+    has_logged_error: bool = False
 
     def __post_init__(self) -> None:
         source, row, handler = self.lease.queue.source, self.row, self.handler

@@ -13,7 +13,7 @@ from queues.conf import classifiers, conf
 from queues.core import calling, tuning
 from queues.core.exceptions import LeaseLost, TimeLimitExceeded, TransactionMisuse
 from queues.core.outcomes import OutcomeKind, Skipped, Terminal
-from queues.drainer import dispatch, record
+from queues.drainer import counts, dispatch, record
 from queues.drainer.claim import Job
 from queues.drainer.crash_journal import State
 from queues.drainer.database import Session, is_connection_error
@@ -204,6 +204,7 @@ class JobRunner:
         # Context variables that the handler sets, such as the active language, must not reach the next message.
         context = copy_context()
         context.run(calling.deadline.set, deadline)
+        context.run(counts.watch_logging, delivery)
         try:
             returned = context.run(call)
         except Exception as error:

@@ -20,6 +20,7 @@ from queues.core.outcomes import OutcomeKind
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, Queue
 from queues.drainer import dispatch, record, watchdog
 from queues.drainer.claim import Claim, Job, claim_jobs
+from queues.drainer.counts import HandlerCounter
 from queues.drainer.crash_journal import State, open_journal
 from queues.drainer.crash_recovery import recover_crashed_drains, release_unknown_claims
 from queues.drainer.database import Session, build_reset_sql, get_server_start
@@ -125,6 +126,7 @@ def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False)
                     state.finished.append(job)
                     made_progress = True
                 state.collect()
+    state.counter.save()
     state.report.more = made_progress
     return state.report
 
@@ -152,6 +154,7 @@ class Drain:
         self.finished: deque[Job] = deque()
         self.uncollected: dict[Claim, list[Job]] = defaultdict(list)
         self.report = DrainReport()
+        self.counter = HandlerCounter()
         self.outage_at = -math.inf
         """When the drain loop last found the database unavailable, in seconds since the epoch."""
 
@@ -214,6 +217,7 @@ class Drain:
                 claim.lane.due.append(claims.ClaimKind.STREAMS)
 
             self.report.by_source[claim.lease.queue.source].update(result.kind for result in results)
+            self.counter.add(results)
             self.report.timeouts += [result.timeout for result in results if result.timeout]
             del self.uncollected[claim]
             claim.jobs.difference_update(jobs)
@@ -326,6 +330,7 @@ class ThreadedDrain(Drain):
         if self.error:
             raise self.error
         heartbeat.beat(self.sources)
+        self.counter.save()
         if self.report.messages:
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
             log.info("drained", **{str(kind): count for kind, count in self.report.counts.items()})
@@ -511,3 +516,4 @@ class ThreadedDrain(Drain):
                 row = longest.row
                 message = RunningMessage(row.message_id, row.message_type, row.attempts + 1, seconds)
             heartbeat.beat(self.sources, draining=oldest.lease.queue.source, running=message)
+            self.counter.save()

@@ -15,13 +15,14 @@ from celery.exceptions import Retry, SoftTimeLimitExceeded, TimeLimitExceeded
 from kombu import compression, serialization
 
 from deadletters.client.binding import SignatureChanged, bind_call
-from deadletters.client.caught import CaughtError, CaughtErrors, RecordFactory, current_errors
+from deadletters.client.caught import CaughtError, CaughtErrors, current_errors
 from deadletters.client.replay.base import Replay, add_notes
 from deadletters.client.replay.exports import JSON, PICKLE_WARNING, USE_PAYLOAD, Export, get_object, may_be_pickle
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.exceptions import CannotReplay, NoHandler
 from deadletters.common.introspect import class_name
+from deadletters.common.log_records import RecordFactory
 
 
 def prepare_task(

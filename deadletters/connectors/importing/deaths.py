@@ -11,6 +11,7 @@ import json
 from collections.abc import Collection, Iterable
 from uuid import UUID, uuid5
 
+from django.db import transaction
 from django.db.models import Exists, F, Max, OuterRef, QuerySet
 from django.db.models.functions import Now
 
@@ -20,6 +21,7 @@ from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER
 from deadletters.connectors.base import Batch, ImportedMessage
 from deadletters.connectors.importing.matching import NAMESPACE, get_source_id
 from deadletters.connectors.importing.warnings import SUCCESS_WARNING, add_warning, remove_warning
+from deadletters.connectors.task_counts import count_deaths
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, MessageSuccess, RecoveryOutcome, RecoveryStatus, TaskDelivery
 from queues.db import fetch_all
@@ -78,6 +80,8 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     # A recovery needs an outcome of its own, whatever has become of other deliveries.
     new_ids = {deaths[key].failure_id for key, has_succeeded in unknown if deaths[key].token or not has_succeeded}
     messages = [message for message in batch.messages if not message.is_death or message.failure_id in new_ids]
+    if new_deaths := [death for death in deaths.values() if death.failure_id in new_ids]:
+        transaction.on_commit(lambda: count_deaths(source, new_deaths), robust=True)  # Without the import's locks.
     return messages, letter_ids
 
 

@@ -40,6 +40,7 @@ class GroupRow:
     Attributes:
         note: The masked beginning of the newest note.
         types: The message types of the letters, most recently seen first, or else the sample's. Not masked.
+        source_types: The same types with their sources.
         by_status: Letter counts by recovery status.
         source: The only source that is counted, or None for all.
         all_sources: The letter counts of the whole group.
@@ -53,6 +54,7 @@ class GroupRow:
     group: FailureGroup
     note: str
     types: Sequence[str]
+    source_types: Sequence[group_types.GroupType]
     by_status: Mapping[int, int]
     source: str | None
     all_sources: counts.LetterCounts
@@ -152,6 +154,7 @@ def build_rows(
                 group=group,
                 note=mask_text(getattr(group, "newest_note", None) or "")[:NOTE_LENGTH],
                 types=list(dict.fromkeys(each.name for each in types[group.pk])) or [group.message_type],
+                source_types=types[group.pk],
                 by_status=all_sources.by_source.get(source, {}) if source else all_sources.by_status,
                 source=source,
                 all_sources=all_sources,

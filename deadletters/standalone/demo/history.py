@@ -5,23 +5,30 @@ functions as in production, which accept the current time as an argument.
 """
 
 import json
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
 from uuid import UUID, uuid4
 
+from celery import Task
 from django.db import transaction
-from django.db.models.functions import Now
+from django.db.models.functions import Now, TruncHour
 
 from deadletters.audit.log import Actor, record_many
 from deadletters.client.brokers import describe_broker
+from deadletters.client.deliveries import WORKER_DIED
 from deadletters.client.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
 from deadletters.common.calls import describe_parameters
+from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.warnings import WORKER_DIED_WARNING
 from deadletters.connectors.base import Batch, ImportedMessage
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.registry import get_connectors
+from deadletters.connectors.task_counts import add_counts
 from deadletters.errors.fingerprints import compute_fingerprint
 from deadletters.filters.letters import LetterFilter
 from deadletters.filters.selection import Matching
@@ -33,6 +40,7 @@ from deadletters.models import (
     Generation,
     GroupState,
     Note,
+    Occurrence,
     RecoveryItem,
     RecoveryPolicy,
     RecoveryRun,
@@ -44,7 +52,12 @@ from deadletters.models import (
 from deadletters.recovery.plan import Plan
 from deadletters.standalone.demo.handlers.common import get_stream
 from deadletters.standalone.demo.orders import build_order
-from deadletters.standalone.demo.tasks import award_loyalty_points, book_revenue
+from deadletters.standalone.demo.tasks import (
+    award_loyalty_points,
+    book_revenue,
+    build_sales_report,
+    refresh_exchange_rate,
+)
 from queues import attribution, send, testing
 from queues.conf import classifiers, conf
 from queues.core.outcomes import Cause, ErrorAction, FailureReason, OutcomeKind, classify_error
@@ -54,7 +67,7 @@ from queues.db import execute, fetch_value
 from queues.models import DeliveryLogEntry, InboxMessage
 from queues.store.controls import database_now
 
-WEEK = timedelta(days=7)
+HOUR, WEEK = timedelta(hours=1), timedelta(days=7)
 FIRST_ORDER_NUMBER = 1_000
 ORDER_INTERVAL = timedelta(seconds=7)
 
@@ -165,6 +178,11 @@ TASK_INCIDENT = Incident(
     duration=timedelta(days=1, hours=17, minutes=55),
     country="JP",
 )
+BANK_OUTAGE_HOURS = range(14, 2, -1)
+KILLED_REPORTS = ("CH", "JP", "NO")
+KILLED_WORKER_AGE = timedelta(hours=5)
+HOURLY_RUNS = {refresh_exchange_rate.name: 1, build_sales_report.name: len(KILLED_REPORTS)}
+"""The other tasks run once for each order."""
 
 
 @transaction.atomic
@@ -210,8 +228,8 @@ def create_history() -> int:
         SubjectRule.objects.get_or_create(
             subject_type="order", expression="arguments.order_id", message_type=book_revenue.name
         )
-        orders = _generate_failures(TASK_INCIDENT, random, now)
-        store_records(connector, Batch(messages=[_fail_task(order, failed_at, now) for order, failed_at in orders]))
+        store_records(connector, Batch(messages=list(_generate_task_failures(random, now))))
+    _count_runs(now)
 
     # Otherwise the schedule would recover most of the history as soon as the demo starts.
     scheduled = DeadLetter.objects.filter(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False)
@@ -240,21 +258,57 @@ def _get_build(age: timedelta) -> str:
     return [name for name, build_age in EARLIER_BUILDS.items() if build_age >= age][-1]
 
 
-def _fail_task(order: dict[str, Any], failed_at: datetime, now: datetime) -> ImportedMessage:
-    """Run `book_revenue` to get its error, and return the failure as a worker would report it."""
-    app, task_id = book_revenue.app, str(uuid4())
-    args = order["order_id"], order["customer"], order["address"]["country"], order["cents"]
+def _generate_task_failures(random: Random, now: datetime) -> Iterator[ImportedMessage]:
+    """Yield the failures of Celery tasks: a bug, identical calls during an outage, and a killed worker."""
+    for order, failed_at in _generate_failures(TASK_INCIDENT, random, now):
+        args = order["order_id"], order["customer"], order["address"]["country"], order["cents"]
+        yield _describe_task(book_revenue, args, _get_error(book_revenue, *args), failed_at, now)
+
+    failure = _get_error(refresh_exchange_rate, "NOK", response="<h1>Down for maintenance</h1>")
+    for hours in BANK_OUTAGE_HOURS:
+        yield _describe_task(refresh_exchange_rate, ("NOK",), failure, now - timedelta(hours=hours), now)
+
+    for country in KILLED_REPORTS:
+        message = _describe_task(build_sales_report, (country,), WORKER_DIED, now - KILLED_WORKER_AGE, now)
+        yield replace(
+            message, reason=SourceReason.WORKER_DIED, failure_id=message.identity, warnings=[WORKER_DIED_WARNING]
+        )
+
+
+def _get_error(task: Task, *args: Any, **kwargs: Any) -> Failure:
     try:
-        book_revenue.run(*args)
-    except KeyError as exc:
-        failure = attribution(exc.with_traceback(exc.__traceback__ and exc.__traceback__.tb_next))
-    else:
-        raise ValueError(f"{book_revenue.name} does not fail for {args}.")
-    message = app.amqp.as_task_v2(task_id, book_revenue.name, args)
+        task.run(*args, **kwargs)
+    except Exception as exc:
+        return attribution(exc.with_traceback(exc.__traceback__ and exc.__traceback__.tb_next))
+    raise ValueError(f"{task.name} does not fail for {args}.")
+
+
+def _count_runs(now: datetime) -> None:
+    """Add the counts that workers would have reported in each hour: the history's failures among the shop's runs."""
+    occurrences = Occurrence.objects.values_list("dead_letter__source_table", "dead_letter__message_type")
+    failures = Counter(occurrences.annotate(hour=TruncHour("dead_lettered_at", tzinfo=UTC)).iterator())
+    tasks = {(source, task) for source, task, _ in failures}
+    current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    for hour in (current - age * HOUR for age in range(WEEK // HOUR)):
+        counts: dict[str, dict[str, dict[str, int]]] = defaultdict(dict)
+        for source, task in tasks:
+            runs = HOURLY_RUNS.get(task, min(now - hour, HOUR) // ORDER_INTERVAL)
+            failed = failures[source, task, hour]
+            counts[source][task] = {"failed": failed, "succeeded": max(runs - failed, 0)}
+        for source, batch in counts.items():
+            add_counts(source, batch, (database_now() - hour).total_seconds())
+
+
+def _describe_task(
+    task: Task, args: tuple[Any, ...], failure: Failure, failed_at: datetime, now: datetime
+) -> ImportedMessage:
+    """Return a task's failure as a worker would report it."""
+    app, task_id = task.app, str(uuid4())
+    message = app.amqp.as_task_v2(task_id, task.name, args)
     return ImportedMessage(
-        type=book_revenue.name,
+        type=task.name,
         identity=task_id,
-        parameters=describe_parameters(book_revenue.run),
+        parameters=describe_parameters(task.run),
         body=json.dumps(message.body).encode(),
         headers={name: value for name, value in message.headers.items() if name not in ARGUMENT_HEADERS},
         properties={

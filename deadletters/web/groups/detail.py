@@ -21,7 +21,7 @@ from deadletters.core.rights import explain_selection_refusal, get_allowed_sourc
 from deadletters.core.users import get_owner_warning
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups import links
-from deadletters.groups.queries import group_rows, lookup, recent, recovery_history, trends
+from deadletters.groups.queries import group_rows, lookup, rates, recent, recovery_history, trends
 from deadletters.groups.queries.mutes import has_mute
 from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
@@ -229,6 +229,7 @@ def _render_page(
         "issue_url": sample and links.get_issue_url(group, sample, group_url),
         "comparisons": links.list_comparisons(group, [source] if source else list(header["row"].all_sources.by_source)),
         "fingerprints": lookup.get_fingerprints(group),
+        "rates": rates.get_rates(header["row"], newest.letters, span.axis(now).start, now),
         "spans": trends.GROUP_SPANS,
         "span": span,
         "chart": trends.get_group_trend(group, span, now=now, source=source),

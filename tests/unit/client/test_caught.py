@@ -14,9 +14,9 @@ from celery.exceptions import Ignore
 from deadletters.client import Subject, attributed, report_failure
 from deadletters.client.attempts import CAUGHT_WARNING, RESENT_WARNING, Attempt, ObservedTrace, Outcome, TraceResult
 from deadletters.client.capture import Options
-from deadletters.client.caught import RecordFactory
 from deadletters.client.error_classes import name_classes
 from deadletters.client.messages import Recovery, restart_task
+from deadletters.common.log_records import RecordFactory
 from deadletters.errors.fingerprints import compute_fingerprint
 
 log = logging.Logger("mail")

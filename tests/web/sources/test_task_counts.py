@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 from fnmatch import fnmatchcase
+from unittest.mock import Mock
 
 import pytest
 from django.db.models import F
@@ -35,18 +36,21 @@ def test_each_batch_of_each_worker_counts_once():
         for sequence in (1, 1, 2, 1):
             worker.beat(counts_sequence=sequence, task_counts={"mail": {"succeeded": 3, "newer": "x", **LOGGED}})
 
-    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4, 12)
+    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4)
 
 
-def test_failure_restarts_the_successes_since_the_last_failure():
-    worker, counter = RemoteWorker(), TaskCounter()
-    for kinds in ("succeeded", "failed succeeded failed succeeded logged_error", "succeeded"):
-        for kind in kinds.split():
-            counter.add("mail", kind)
-        worker.beat(**counter.get_batch())
-        counter.confirm_batch()
+def test_repeated_batch_keeps_its_counts_and_grows_older(monkeypatch):
+    counter, clock = TaskCounter(), Mock()
+    monkeypatch.setattr("deadletters.client.counts.time", clock)
+    batches = []
+    for clock.monotonic.return_value in (100, 400, 410):
+        counter.add("mail", "succeeded")
+        batches.append(counter.get_batch())
+    counter.confirm_batch()
+    batches.append(counter.get_batch())
 
-    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (4, 2, 1, 2)
+    summary = [(batch["task_counts"]["mail"]["succeeded"], batch["counts_age"]) for batch in batches]
+    assert summary == [(1, 0), (1, 300), (1, 310), (2, 10)]
 
 
 def test_task_is_listed_across_restarts_for_as_long_as_it_is_not_opted_in(page):
@@ -117,6 +121,7 @@ def test_extreme_values_are_made_storable(page):
     counts = {name: {"logged_error": 10**30, "failed": -1} for name in names}
 
     RemoteWorker().beat(counts_sequence=10**30, task_counts=counts, fail_on_logged_error=["\x00[z-a]["] * 500)
+    RemoteWorker().beat(counts_sequence=1, task_counts={"old": {"succeeded": 1}}, counts_age=10**400)
 
     assert len(list_tasks(page)) == 3
     assert not TaskCount.objects.exclude(failed=0).exists()

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 from django.db import transaction
 
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, TaskCount
 from queues import Delay, send
 from queues.core.outcomes import Cause, FailureReason
 from queues.drainer.crash_journal import ClaimJournal, State, open_journal
@@ -69,6 +69,14 @@ def test_crash_counts_only_for_the_running_message(work, crash, journal_dir):
     assert list(journal_dir.iterdir()) == []
     work.make_all_due()
     assert len(work.claim()[0]) == 3
+
+
+def test_crash_on_the_last_attempt_is_counted_as_a_failure(inbox, crash):
+    inbox.put(max_attempts=1)
+    crash(inbox, State.RUNNING)
+    recover_crashed_drains()
+
+    assert TaskCount.objects.values_list("succeeded", "failed").get() == (0, 1)
 
 
 def test_crash_on_the_last_attempt_keeps_the_previous_error(work, crash):

@@ -1,0 +1,43 @@
+"""Notice the errors that a task or a handler logs.
+
+A handler on the root logger would miss Celery's task loggers, and others that do not propagate. The log record factory
+sees every record.
+"""
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, ClassVar
+
+_MAX_FACTORIES = 20
+
+
+class RecordFactory:
+    """Returns the records of the previous factory unchanged, and shows errors to the listeners."""
+
+    count: ClassVar[int] = 0
+    listeners: ClassVar[list[Callable[[logging.LogRecord], None]]] = []
+
+    def __init__(self, previous: Callable[..., logging.LogRecord]) -> None:
+        self.previous = previous
+
+    @classmethod
+    def install(cls) -> None:
+        """Call this before each task, because the application can replace the factory at any time."""
+        factory = logging.getLogRecordFactory()
+        if type(factory) is not cls and cls.count < _MAX_FACTORIES:  # The application may wrap ours in the same way.
+            cls.count += 1
+            logging.setLogRecordFactory(cls(factory))
+
+    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
+        record = self.previous(*args, **kwargs)
+        # makeLogRecord(), which rebuilds the records of other processes, passes no level.
+        if (record.levelno or 0) >= logging.ERROR:
+            for listener in self.listeners:
+                with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
+                    listener(record)
+        return record
+
+    def __mro_entries__(self, _bases: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Support `class Record(logging.getLogRecordFactory())`."""
+        return (self.previous,)

@@ -1,0 +1,102 @@
+"""The failure rates of a group's tasks, from the counts that workers report."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from django.db.models import Case, Min, Q, Sum, When
+from django.db.models.functions import Coalesce
+
+from deadletters.connectors.task_counts import RETENTION
+from deadletters.groups.queries.group_rows import GroupRow
+from deadletters.models import DeadLetter, SourceWorker, TaskCount
+from queues.core.sources import PERSPECTIVES
+
+MAX_TASKS = 5
+
+
+@dataclass(frozen=True, kw_only=True)
+class TaskRate:
+    """The final outcomes of one task in one source, from `since` until now.
+
+    Attributes:
+        task: Not masked.
+        failures: The runs that failed with any error, not only the group's.
+        later_successes: A lower bound for the successes after the group's last failure.
+        is_partial: The source had workers that report no counts.
+    """
+
+    source: str
+    task: str
+    since: datetime
+    runs: int
+    failures: int
+    logged_errors: int
+    later_successes: int
+    is_partial: bool
+
+    @property
+    def percent(self) -> str:
+        """The failure rate. Only none is "0", and only all is "100"."""
+        value = 100 * self.failures / self.runs
+        if 0 < value < 0.01:
+            return "<0.01"
+        return ">99.9" if 99.9 < value < 100 else f"{round(value, 2 if value < 1 else 1):g}"
+
+
+@dataclass(frozen=True)
+class GroupRates:
+    """The rates of a group's most recently seen tasks. `other_tasks` is the number of those that are not shown."""
+
+    tasks: Sequence[TaskRate]
+    other_tasks: int
+
+
+def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now: datetime) -> GroupRates:
+    """Return the rates since `start`, or since the counts begin. Makes at most one query.
+
+    `letters` are the group's newest. They name its perspectives, which are counted as a whole.
+    """
+    seen = [(each.last_seen_at, each.source, each.name) for each in row.source_types if each.source != PERSPECTIVES]
+    seen += [
+        (letter.dead_lettered_at, PERSPECTIVES, letter.perspective_name or "")
+        for letter in letters
+        if letter.source_table == PERSPECTIVES
+    ]
+    last_seen = {(source, task): at for at, source, task in sorted(seen)}
+    keys = sorted(last_seen, key=last_seen.__getitem__, reverse=True)[:MAX_TASKS]
+    if not keys:
+        return GroupRates([], 0)
+    # The group's own time includes purged letters, and those of the letters include failures that await the roll-up.
+    failed_at = max(filter(None, [row.last_seen_at, *last_seen.values()]))
+
+    current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
+    hours = [current - timedelta(hours=age) for age in range(RETENTION // timedelta(hours=1))]
+    hours = [hour for hour in hours if hour >= start]  # A list, so that the index finds each row of a task directly.
+    uncounted = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
+    later = Case(
+        When(began_at__gt=failed_at, then="succeeded"),
+        When(failure_reported_at__gte=failed_at, then="succeeded_since_failure"),
+    )
+    totals: Any = (
+        TaskCount.objects.filter(hour__in=hours, source__in={key[0] for key in keys}, task__in={key[1] for key in keys})
+        .alias(began_at=Coalesce("started_at", "hour"))
+        .values("source", "task")
+        .annotate(
+            since=Min("began_at"),
+            runs=Sum("succeeded") + Sum("failed") + Sum("logged_error"),
+            failures=Sum("failed"),
+            logged_errors=Sum("logged_error"),
+            later_successes=Sum(later, default=0),
+            is_partial=Q(source__in=uncounted),
+        )
+    )
+    rates = {(values["source"], values["task"]): TaskRate(**values) for values in totals}
+    # Counts without a failure that is known to be in their period are behind, or come from other workers.
+    shown = [
+        rate
+        for key in keys
+        if (rate := rates.get(key)) and rate.runs and (rate.failures or last_seen[key] < rate.since)
+    ]
+    return GroupRates(shown, len(last_seen) - len(shown))

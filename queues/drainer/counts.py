@@ -1,0 +1,62 @@
+"""Count the final outcomes of each handler, and save them with the heartbeats."""
+
+import logging
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from contextvars import ContextVar
+
+from deadletters.common.log_records import RecordFactory
+from queues.conf import dead_letter_store
+from queues.core.outcomes import OutcomeKind
+from queues.core.sources import OUTBOX
+from queues.drainer.delivery import Delivery, Result
+from queues.logs import get_logger
+
+log = get_logger(__name__)
+
+_running: ContextVar[Delivery | None] = ContextVar("running_delivery", default=None)
+
+
+def watch_logging(delivery: Delivery) -> None:
+    """Set the delivery's `has_logged_error` if an error is logged in the current context."""
+    RecordFactory.install()
+    _running.set(delivery)
+
+
+def _note_error(_record: logging.LogRecord) -> None:
+    if delivery := _running.get():
+        delivery.has_logged_error = True
+
+
+RecordFactory.listeners.append(_note_error)
+
+
+class HandlerCounter:
+    """Counts by source, and by message type or perspective. Retries, skipped events and publishes do not count."""
+
+    def __init__(self) -> None:
+        self.counts: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
+        self.started_at: float | None = None
+
+    def add(self, results: Iterable[Result]) -> None:
+        """Count results that have been committed."""
+        for result in results:
+            delivery = result.delivery
+            source = delivery.lease.queue.source
+            if source != OUTBOX and (result.cause or (result.kind is OutcomeKind.SUCCESS and not result.skip_reason)):
+                kind = "failed" if result.cause else "logged_error" if delivery.has_logged_error else "succeeded"
+                self.counts[source][delivery.row.message_type][kind] += 1
+                ended_at = (delivery.started_at or time.time()) + (result.duration_ms or 0) / 1000
+                self.started_at = min(self.started_at or ended_at, ended_at)
+
+    def save(self) -> None:
+        """Hand the counts to the store. After an error they are dropped, because they may have been added."""
+        try:
+            if self.started_at and (store := dead_letter_store()):
+                for source, counts in self.counts.items():
+                    store.add_counts(source, counts, time.time() - self.started_at)
+        except Exception as error:
+            log.warning("handler_counts_not_saved", error=str(error))
+        self.counts.clear()
+        self.started_at = None

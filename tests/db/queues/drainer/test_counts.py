@@ -1,0 +1,53 @@
+"""Counting the final outcomes of handlers."""
+
+import logging
+
+import pytest
+from django.db.models import Sum
+
+from deadletters.groups.refingerprint import update_groups
+from deadletters.models import FailureGroup, TaskCount
+from queues import Terminal
+from queues.core.sources import OUTBOX
+from tests.support.html import get_text, select
+from tests.support.threads import drain_threaded
+
+
+def act(call):
+    if call.payload == "bad":
+        raise Terminal("Refused")
+    if call.payload == "flaky" and call.number == 1:
+        raise ValueError
+    logging.getLogger(__name__).log(logging.ERROR if call.payload == "logged" else logging.WARNING, "Not sent")
+
+
+@pytest.mark.django_db
+def test_retries_and_logged_errors_are_neither_failures_nor_successes(work, client, operator):
+    work.side_effect = act
+    for payloads in (["bad"], ["flaky", "logged", "good"]):
+        for payload in payloads:
+            work.put(payload)
+        work.drain_repeatedly(2)
+    update_groups()
+    client.force_login(operator)
+
+    response = client.get(FailureGroup.objects.get().get_absolute_url())
+
+    if work.source == OUTBOX:
+        assert not select(response, "#rates")
+    else:
+        assert get_text(response, "[data-rate]") == "25%"
+        assert " 2 " in get_text(response, "[data-successes]")
+
+
+@pytest.mark.django_db(transaction=True)
+def test_drain_saves_its_counts_and_survives_their_rejection(inbox, trigger):
+    inbox.put()
+    with trigger("BEFORE INSERT ON deadletters_task_counts FOR EACH ROW"):
+        assert drain_threaded().messages == 1
+
+    for _ in range(3):
+        inbox.put()
+    drain_threaded()
+
+    assert TaskCount.objects.aggregate(total=Sum("succeeded")) == {"total": 3}

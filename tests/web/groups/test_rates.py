@@ -1,0 +1,127 @@
+"""The failure rates on a group's page."""
+
+import re
+from datetime import datetime, timedelta
+
+import pytest
+from django.utils import timezone
+
+from deadletters.connectors.task_counts import add_counts
+from deadletters.groups import refingerprint
+from deadletters.groups.queries.rates import MAX_TASKS
+from deadletters.models import DeadLetter, FailureGroup
+from tests.support.factories import create_letter
+from tests.support.html import get_text, select
+from tests.support.protocol import RemoteWorker, failure
+
+pytestmark = pytest.mark.django_db
+
+
+def fail(task="mail", source="billing", minutes=30, **fields):
+    failed_at = timezone.now() - timedelta(minutes=minutes)
+    create_letter(message_type=task, source_table=source, dead_lettered_at=failed_at, **fields)
+
+
+def report(worker, minutes, sequence=1, **counts):
+    worker.beat(counts_sequence=sequence, task_counts={"mail": counts}, counts_age=minutes * 60)
+
+
+def get_page(page, **params):
+    refingerprint.update_groups()
+    return page.get(FailureGroup.objects.get().get_absolute_url(), params)
+
+
+def read(page, name, **params):
+    """Return the first number in each element that has the attribute `data-NAME`."""
+    texts = map(get_text, select(get_page(page, **params), f"[data-{name}]"))
+    return [match[0] if (match := re.search(r"[<>]?\d[\d.,]*", text)) else None for text in texts]
+
+
+def test_rate_adds_up_workers_and_states_when_the_counts_begin(page):
+    fail()
+    first, second = RemoteWorker(), RemoteWorker()
+    for _ in range(2):
+        report(first, 90, succeeded=5, failed=17)
+    report(second, 40, succeeded=4, logged_error=3)
+    report(RemoteWorker(), 3 * 24 * 60, succeeded=971)
+    report(RemoteWorker("shipping"), 40, succeeded=1_000)
+
+    response = get_page(page)
+
+    assert "17 of 29" in get_text(response, "[data-runs]")
+    (since,) = select(response, "#rates time")
+    age = timezone.now() - datetime.fromisoformat(since["datetime"])
+    assert timedelta(minutes=90) < age < timedelta(minutes=100)
+    assert (read(page, "rate"), read(page, "rate", trend="30d")) == (["58.6"], ["1.7"])
+
+
+@pytest.mark.parametrize(("failed", "succeeded", "percent"), [(1, 10**6, "<0.01"), (10**6, 1, ">99.9"), (3, 0, "100")])
+def test_rate_is_not_rounded_to_none_or_all(page, failed, succeeded, percent):
+    fail()
+    add_counts("billing", {"mail": {"failed": failed, "succeeded": succeeded}})
+
+    assert read(page, "rate") == [percent]
+
+
+def test_late_heartbeat_adds_no_successes_after_the_failure(page):
+    fail(minutes=0)
+    report(RemoteWorker(), 0, failed=1, succeeded=10)
+    report(RemoteWorker(), 0, succeeded=100)
+    report(RemoteWorker(), 180, succeeded=1_000)
+    assert read(page, "successes") == [None]
+
+    add_counts("billing", {"mail": {"succeeded": 7, "logged_error": 2}})
+    assert read(page, "successes") == ["7"]
+
+    fail(minutes=0)  # No worker has counted this one, and its letter is purged.
+    refingerprint.update_groups()
+    DeadLetter.objects.latest("dead_lettered_at").delete()
+    assert read(page, "successes") == [None]
+
+
+def test_other_errors_of_the_task_do_not_restart_the_successes(page):
+    fail(minutes=300)
+    report(RemoteWorker(), 301, failed=1, succeeded=100)
+    report(RemoteWorker(), 120, failed=3, succeeded=6)
+
+    assert (read(page, "runs"), read(page, "successes")) == (["4"], ["6"])
+
+
+def test_no_rate_without_counts_that_include_the_failure(page):
+    fail()
+    RemoteWorker().beat()
+    assert not select(get_page(page), "#rates")
+
+    report(RemoteWorker(), 60, succeeded=9)
+    assert not select(get_page(page), "#rates")
+
+    report(RemoteWorker(), 60, failed=1)
+    assert select(get_page(page), "[data-partial]")
+
+
+def test_each_task_and_source_has_its_own_masked_rate(page):
+    names = [f"task{n} password=hunter2" for n in range(MAX_TASKS + 1)]
+    for name in names:
+        fail(name, error_fingerprint="a" * 16, error_fingerprint_version=1)
+    fail(names[0], "shipping", error_fingerprint="a" * 16, error_fingerprint_version=1)
+    add_counts("billing", {name: {"failed": 1, "succeeded": 3} for name in names})
+    add_counts("shipping", {name: {"failed": 1, "succeeded": 1} for name in names})
+
+    response = get_page(page)
+
+    assert read(page, "rate") == ["50", *["25"] * (MAX_TASKS - 1)]
+    assert select(response, "[data-others]")
+    assert "hunter2" not in response.text
+    assert read(page, "rate", source="shipping") == ["50"]
+
+
+@pytest.mark.parametrize(("has_counts", "rates"), [(True, ["25"]), (False, [])])
+def test_run_that_dies_with_its_worker_fails_once(page, django_capture_on_commit_callbacks, has_counts, rates):
+    worker, death = RemoteWorker(), failure(type="mail", source_reason="worker_died")
+    if has_counts:
+        report(worker, 10, succeeded=3)
+    for _ in range(2):
+        with django_capture_on_commit_callbacks(execute=True):
+            worker.send(death)
+
+    assert read(page, "rate") == rates
