@@ -1,14 +1,13 @@
 """Store how often each task has succeeded, failed or logged an error."""
 
 import json
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
 from django.db.models.functions import Now
-from django.utils import timezone
 
 from deadletters.common.text import excerpt
-from deadletters.connectors.base import ImportedMessage
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.models import SourceWorker, TaskCount
 from queues.db import execute
@@ -68,12 +67,10 @@ def add_counts(source: str, counts: Mapping[str, Mapping[str, int]], age: float 
     execute(_ADD_SQL, {"source": source, "rows": text, "age": interval, "limit": MAX_TASKS, "reserved": RESERVED_TASKS})
 
 
-def count_deaths(source: str, deaths: Iterable[ImportedMessage]) -> None:
+def count_deaths(source: str, tasks: Iterable[str]) -> None:
     """Count the runs that died with their workers as failures, unless the source's other runs are not counted."""
     if SourceWorker.objects.filter(source=source, counts_sequence__isnull=False).exists():
-        for death in deaths:
-            age = (timezone.now() - death.failed_at).total_seconds() if death.failed_at else 0
-            add_counts(source, {death.type: {"failed": 1}}, age)
+        add_counts(source, {task: {"failed": count} for task, count in Counter(tasks).items()})
 
 
 def delete_old_counts() -> None:

@@ -12,7 +12,8 @@ from deadletters.core import links
 from deadletters.core.labels import display_name, source_label
 from deadletters.errors.error_lines import get_error_line
 from deadletters.errors.tracebacks import PartKind, split_traceback
-from deadletters.groups.queries import group_types, sources
+from deadletters.groups.queries import sources
+from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import DeadLetter, FailureGroup, Generation, GroupHour
 from queues.conf import UNVERSIONED
 from queues.masking.text import mask_and_truncate
@@ -24,9 +25,10 @@ EXCERPT_LENGTHS = (3_000, 2_400, 1_800, 1_200, 600, 300, 60)
 """The first of these with which the URL is short enough is used. A character takes up to 12 when it is encoded."""
 
 
-def list_comparisons(group: FailureGroup, source_tables: list[str]) -> list[dict[str, Any]]:
+def list_comparisons(row: GroupRow) -> list[dict[str, Any]]:
     """Return the "source", first "build", "previous" build and "url" for each source that has a link."""
-    latest_types = {each.source: each.name for each in reversed(group_types.list_types([group.pk])[group.pk])}
+    group, source_tables = row.group, [row.source] if row.source else row.all_sources.by_source
+    latest_types = {each.source: each.name for each in reversed(row.source_types)}
     candidates = [
         (source, links.get_templates(source, latest_types.get(source, group.message_type))) for source in source_tables
     ]

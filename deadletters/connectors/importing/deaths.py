@@ -80,8 +80,8 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     # A recovery needs an outcome of its own, whatever has become of other deliveries.
     new_ids = {deaths[key].failure_id for key, has_succeeded in unknown if deaths[key].token or not has_succeeded}
     messages = [message for message in batch.messages if not message.is_death or message.failure_id in new_ids]
-    if new_deaths := [death for death in deaths.values() if death.failure_id in new_ids]:
-        transaction.on_commit(lambda: count_deaths(source, new_deaths), robust=True)  # Without the import's locks.
+    if tasks := [death.type for death in deaths.values() if death.failure_id in new_ids]:
+        transaction.on_commit(lambda: count_deaths(source, tasks), robust=True)  # Without the import's locks.
     return messages, letter_ids
 
 

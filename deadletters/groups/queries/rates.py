@@ -22,7 +22,7 @@ class TaskRate:
 
     Attributes:
         task: Not masked.
-        failures: The runs that failed with any error, not only the group's.
+        failures: The calls that failed with any error, not only the group's.
         later_successes: A lower bound for the successes after the group's last failure.
         is_partial: The source had workers that report no counts.
     """
@@ -30,7 +30,7 @@ class TaskRate:
     source: str
     task: str
     since: datetime
-    runs: int
+    calls: int
     failures: int
     logged_errors: int
     later_successes: int
@@ -39,7 +39,7 @@ class TaskRate:
     @property
     def percent(self) -> str:
         """The failure rate. Only none is "0", and only all is "100"."""
-        value = 100 * self.failures / self.runs
+        value = 100 * self.failures / self.calls
         if 0 < value < 0.01:
             return "<0.01"
         return ">99.9" if 99.9 < value < 100 else f"{round(value, 2 if value < 1 else 1):g}"
@@ -85,7 +85,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         .values("source", "task")
         .annotate(
             since=Min("began_at"),
-            runs=Sum("succeeded") + Sum("failed") + Sum("logged_error"),
+            calls=Sum("succeeded") + Sum("failed") + Sum("logged_error"),
             failures=Sum("failed"),
             logged_errors=Sum("logged_error"),
             later_successes=Sum(later, default=0),
@@ -97,6 +97,6 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     shown = [
         rate
         for key in keys
-        if (rate := rates.get(key)) and rate.runs and (rate.failures or last_seen[key] < rate.since)
+        if (rate := rates.get(key)) and rate.calls and (rate.failures or last_seen[key] < rate.since)
     ]
     return GroupRates(shown, len(last_seen) - len(shown))

@@ -179,8 +179,8 @@ TASK_INCIDENT = Incident(
     country="JP",
 )
 BANK_OUTAGE_HOURS = range(14, 2, -1)
-KILLED_REPORTS = ("CH", "JP", "NO")
-KILLED_WORKER_AGE = timedelta(hours=5)
+KILLED_REPORTS = ("AT", "CH", "DE", "DK", "ES", "FR", "IT", "JP", "NO", "SE")
+KILLED_WORKER_AGE = timedelta(minutes=2)
 HOURLY_RUNS = {refresh_exchange_rate.name: 1, build_sales_report.name: len(KILLED_REPORTS)}
 """The other tasks run once for each order."""
 

@@ -227,7 +227,7 @@ def _render_page(
         **_get_notes_context(request, group),
         "sample_letter": sample,
         "issue_url": sample and links.get_issue_url(group, sample, group_url),
-        "comparisons": links.list_comparisons(group, [source] if source else list(header["row"].all_sources.by_source)),
+        "comparisons": links.list_comparisons(header["row"]),
         "fingerprints": lookup.get_fingerprints(group),
         "rates": rates.get_rates(header["row"], newest.letters, span.axis(now).start, now),
         "spans": trends.GROUP_SPANS,

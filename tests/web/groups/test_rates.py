@@ -9,7 +9,7 @@ from django.utils import timezone
 from deadletters.connectors.task_counts import add_counts
 from deadletters.groups import refingerprint
 from deadletters.groups.queries.rates import MAX_TASKS
-from deadletters.models import DeadLetter, FailureGroup
+from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint
 from tests.support.factories import create_letter
 from tests.support.html import get_text, select
 from tests.support.protocol import RemoteWorker, failure
@@ -17,9 +17,9 @@ from tests.support.protocol import RemoteWorker, failure
 pytestmark = pytest.mark.django_db
 
 
-def fail(task="mail", source="billing", minutes=30, **fields):
+def fail(task="mail", source="billing", minutes=30):
     failed_at = timezone.now() - timedelta(minutes=minutes)
-    create_letter(message_type=task, source_table=source, dead_lettered_at=failed_at, **fields)
+    create_letter(message_type=task, source_table=source, dead_lettered_at=failed_at)
 
 
 def report(worker, minutes, sequence=1, **counts):
@@ -48,7 +48,7 @@ def test_rate_adds_up_workers_and_states_when_the_counts_begin(page):
 
     response = get_page(page)
 
-    assert "17 of 29" in get_text(response, "[data-runs]")
+    assert "17 of 29" in get_text(response, "[data-calls]")
     (since,) = select(response, "#rates time")
     age = timezone.now() - datetime.fromisoformat(since["datetime"])
     assert timedelta(minutes=90) < age < timedelta(minutes=100)
@@ -84,7 +84,7 @@ def test_other_errors_of_the_task_do_not_restart_the_successes(page):
     report(RemoteWorker(), 301, failed=1, succeeded=100)
     report(RemoteWorker(), 120, failed=3, succeeded=6)
 
-    assert (read(page, "runs"), read(page, "successes")) == (["4"], ["6"])
+    assert (read(page, "calls"), read(page, "successes")) == (["4"], ["6"])
 
 
 def test_no_rate_without_counts_that_include_the_failure(page):
@@ -102,8 +102,11 @@ def test_no_rate_without_counts_that_include_the_failure(page):
 def test_each_task_and_source_has_its_own_masked_rate(page):
     names = [f"task{n} password=hunter2" for n in range(MAX_TASKS + 1)]
     for name in names:
-        fail(name, error_fingerprint="a" * 16, error_fingerprint_version=1)
-    fail(names[0], "shipping", error_fingerprint="a" * 16, error_fingerprint_version=1)
+        fail(name)
+    fail(names[0], "shipping")
+    refingerprint.update_groups()
+    GroupFingerprint.objects.update(group=FailureGroup.objects.first())
+    FailureGroup.objects.filter(fingerprints=None).delete()
     add_counts("billing", {name: {"failed": 1, "succeeded": 3} for name in names})
     add_counts("shipping", {name: {"failed": 1, "succeeded": 1} for name in names})
 
