@@ -97,6 +97,8 @@ urlpatterns = [
     path("groups/of/<str:fingerprint>", group_detail.by_fingerprint, name="group_by_fingerprint"),
     # Subjects
     path("subjects/", subjects.subject_list, name="subject_list"),
+    path("subjects/affected", subjects.affected_list, name="affected_list"),
+    path("subjects/affected.csv", exports.affected_subjects, name="affected_export"),
     path("subject/", subjects.subject, name="subject_detail"),
     path("subject/erase", subjects.erase, name="subject_erase"),
     path("subject/notes", subjects.add_note, name="subject_add_note"),

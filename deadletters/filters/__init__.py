@@ -23,13 +23,14 @@ from deadletters.filters.letters import DISPOSITIONS, SOURCES, STATUSES, LetterF
 from deadletters.filters.messages import InboxFilter, MessageFilter, OutboxFilter, PerspectiveFilter, StreamFilter
 from deadletters.filters.pagination import CountCursor, Cursor, CursorPage, ItemCursor, NumberedCursor, StreamCursor
 from deadletters.filters.runs import ItemFilter, RunFilter
-from deadletters.filters.subjects import SubjectFilter
+from deadletters.filters.subjects import AffectedFilter, SubjectFilter
 
 __all__ = [
     "DISPOSITIONS",
     "SIZES",
     "SOURCES",
     "STATUSES",
+    "AffectedFilter",
     "AuditFilter",
     "CountCursor",
     "Cursor",

@@ -19,7 +19,7 @@ from queues.masking.text import mask_text
 
 SIZES = (25, 50, 100)
 DEFAULT_SIZE = 50
-EXACT_TERMS = ("type", "source", "destination", "perspective", "generation", "owner")
+EXACT_TERMS = ("type", "source", "destination", "perspective", "generation", "owner", "subject_type")
 """The terms that queries compare with a whole value that is stored unmasked."""
 
 

@@ -1,14 +1,12 @@
-"""Filter for the list of subjects."""
+"""Filters for the lists of subjects."""
 
 from dataclasses import dataclass
 
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.filters.base import ListFilter, term
-from deadletters.filters.fields import (
-    MAX_NAME,
-    TextField,
-)
+from deadletters.filters.fields import MAX_NAME, ChoiceField, IdField, TextField
+from deadletters.filters.letters import LetterFilter
 from deadletters.filters.pagination import CountCursor
 
 
@@ -22,4 +20,18 @@ class SubjectFilter(ListFilter):
 
     title = _("Subjects")
     unfiltered_title = _("All subjects")
+    cursor_class = CountCursor
+
+
+@dataclass(frozen=True, kw_only=True)
+class AffectedFilter(LetterFilter):
+    """Selects the subjects of matching letters. `still` leaves out a subject once all of those are recovered."""
+
+    after: CountCursor | None = None  # type: ignore[assignment]
+    run: str = term(IdField(label=_("Run")))
+    subject_type: str = term(TextField(label=_("Subject type"), max_length=MAX_NAME))
+    still: str = term(ChoiceField({"yes": _("Yes")}, label=_("Still affected")))
+
+    title = _("Affected subjects")
+    unfiltered_title = _("All affected subjects")
     cursor_class = CountCursor

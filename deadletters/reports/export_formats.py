@@ -61,7 +61,7 @@ def stream_export(
 
     summary = f"{description}: {count:,} {noun} as of {started_at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC."
     if total > limit or total < count == limit:  # A search can reach its deadline before it has counted every match.
-        summary += f" Truncated to the newest {limit:,}. Narrow the filter to export the rest."
+        summary += f" Truncated to the first {limit:,}. Narrow the filter to export the rest."
     summary = " ".join([summary, *skipped.values()])
     yield format_csv([[f"# {summary}"]]) if is_csv else dump_json({"end": {noun: count, "summary": summary}}) + "\n"
 

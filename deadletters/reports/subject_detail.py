@@ -251,7 +251,7 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
 
 
 def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
-    """Return the newest failures, recoveries, notes and operator actions of these letters."""
+    """Return the newest events of these letters, without the errors that their rows already show."""
     message_types = {row.letter.pk: row.letter.message_type for row in rows}
     if len({row.letter.source_table for row in rows}) > 1:
         for letter in (row.letter for row in rows):
@@ -269,15 +269,17 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
     # The rows have the latest errors, so only earlier errors need a payload.
-    lines = {(row.letter.pk, row.letter.occurrence_count): row.letter.error_line or "" for row in rows}
-    earlier = {each.dead_letter_id for each in occurrences if (each.dead_letter_id, each.number) not in lines}
+    latest = {(row.letter.pk, row.letter.occurrence_count) for row in rows}
+    earlier = {each.dead_letter_id for each in occurrences if (each.dead_letter_id, each.number) not in latest}
     secrets = load_letter_secrets(earlier, PAGE_SECONDS)
     for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
         summary = _("dead-lettered again") if occurrence.number > 1 else _("dead-lettered")
-        if (error := lines.get((letter_id, occurrence.number))) is None:
+        if (letter_id, occurrence.number) not in latest:
             error = mask_error_line(secrets[letter_id].hide(occurrence.error_prefix or ""))[:SHOWN_ERROR_LENGTH]
-        add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error)
+            add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error)
+        elif occurrence.number > 1:
+            add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary)
         if occurrence.recovery_sent_at:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")
         if occurrence.recovery_ended_at and occurrence.outcome == RecoveryOutcome.RECOVERED:

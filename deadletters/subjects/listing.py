@@ -15,7 +15,7 @@ from django.db.models.functions import MD5, Cast, Concat, Left
 
 from deadletters.core.digests import get_sort_salt
 from deadletters.filters import CountCursor, CursorPage, SubjectFilter
-from deadletters.models import RecoveryStatus, SubjectCount
+from deadletters.models import DeadLetter, RecoveryStatus, SubjectCount
 from deadletters.payloads.letters import get_view_version
 from deadletters.subjects.queries import count_by_subject
 from queues.db import fetch_all, fetch_distinct
@@ -57,16 +57,21 @@ SELECT subject_key, type, id, n, sort_key
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectRow:
-    """A subject and its non-zero letter counts by recovery status."""
+    """A subject and its non-zero letter counts by recovery status. `latest` is the letter that failed last."""
 
     key: UUID
     type: str
     id: str
     by_status: Mapping[int, int]
+    latest: DeadLetter | None = None
 
     @property
     def open(self) -> int:
         return self.by_status.get(RecoveryStatus.PENDING, 0)
+
+    @property
+    def recovered(self) -> int:
+        return self.by_status.get(RecoveryStatus.RECOVERED, 0)
 
     @property
     def total(self) -> int:

@@ -10,9 +10,10 @@ from django.views.decorators.http import require_POST, require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.filters import AuditFilter
+from deadletters.filters import AffectedFilter, AuditFilter
+from deadletters.letters.queries.sources import check_source
 from deadletters.models import DeadLetter
-from deadletters.reports import export_audit, export_letters
+from deadletters.reports import affected, export_audit, export_letters
 from deadletters.reports.export_formats import ExportFormat
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import stream_with_timeout
@@ -53,6 +54,21 @@ def audit_log(request: HttpRequest, extension: str) -> HttpResponseBase:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
     response = StreamingHttpResponse(stream_with_timeout(export), content_type=CONTENT_TYPES[extension])
     return _as_attachment(response, f"audit-{now:%Y%m%d-%H%M%S}.{extension}")
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def affected_subjects(request: HttpRequest) -> HttpResponseBase:
+    """Stream the subjects of the matching letters as CSV. An invalid filter gives status 400."""
+    now = timezone.now()
+    try:
+        filters = AffectedFilter.parse(request.GET)
+        check_source(filters.source)
+        export, is_complete = affected.export_subjects(filters=filters, user=request.user, now=now)
+    except ValidationError as exc:
+        return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
+    response = StreamingHttpResponse(stream_with_timeout(export), content_type=CONTENT_TYPES["csv"])
+    return _as_attachment(response, f"subjects-{now:%Y%m%d-%H%M%S}{'' if is_complete else '-incomplete'}.csv")
 
 
 @require_permission(permissions.VIEW)

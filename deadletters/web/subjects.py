@@ -4,7 +4,9 @@ A subject's type and id are query parameters, because a path cannot hold arbitra
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from http import HTTPStatus
+from itertools import groupby
 from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID
@@ -26,14 +28,17 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.fields import ReasonField
 from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
+from deadletters.core.sections import Section, load_section
 from deadletters.erasure import services as erasure
-from deadletters.filters import Cursor, LetterFilter, SubjectFilter
+from deadletters.filters import AffectedFilter, Cursor, LetterFilter, SubjectFilter
+from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.letters import services
 from deadletters.letters.queries import counts
 from deadletters.letters.queries.detail import get_notes
 from deadletters.letters.queries.notes import get_related_notes
+from deadletters.letters.queries.sources import check_source
 from deadletters.models import RecoveryStatus
-from deadletters.reports import subject_detail
+from deadletters.reports import affected, subject_detail
 from deadletters.subjects import fields as subject_fields
 from deadletters.subjects import listing as subjects
 from deadletters.subjects import scan
@@ -78,19 +83,41 @@ def subject_list(request: HttpRequest) -> HttpResponse:
         filters = SubjectFilter.parse(request.GET)
     except ValidationError as exc:
         return render(request, template, {"filters": SubjectFilter(), "error": error_message(exc)}, status=400)
-    context: dict[str, Any] = {"filters": filters}
+    context: dict[str, Any] = {"filters": filters, "now": timezone.now()}
     if filters.is_empty and not filters.after:
-        context["types"] = subjects.get_top_subjects_by_type()
+        rows = affected.add_latest_letters([row for _type, top in subjects.get_top_subjects_by_type() for row in top])
+        context["types"] = [(name, list(top)) for name, top in groupby(rows, key=lambda row: row.type)]
         context["unseen"] = len(scan.list_unseen(load_rules().version, MAX_UNSEEN))
         context["has_more_unseen"] = context["unseen"] == MAX_UNSEEN
         if not context["types"] and not context["unseen"]:
             context["suggestions"] = subject_fields.suggest_fields()
     else:
-        context["page"] = subjects.get_page(filters)
+        page = subjects.get_page(filters)
+        context["page"] = replace(page, rows=affected.add_latest_letters(page.rows))
     if request.headers.get("HX-Trigger") == "rule-progress":  # Polling must not fill the browser's history.
         return render(request, template, context)
     query = filters.query(after=str(filters.after or ""))
     return push_url(render(request, template, context), f"{request.path}?{query}" if query else request.path)
+
+
+@require_permission(permissions.VIEW)
+@require_safe
+def affected_list(request: HttpRequest) -> HttpResponse:
+    """List the subjects of a group, a run or any letter filter. For htmx, only count them by type."""
+    try:
+        filters = AffectedFilter.parse(request.GET)
+        check_source(filters.source)
+    except ValidationError as exc:
+        return invalid_request(request, error_message(exc))
+    now = timezone.now()
+    context: dict[str, Any] = {"filters": filters, "now": now}
+    if wants_fragment(request):
+        context["counts"] = load_section("affected", lambda: affected.count_by_type(filters, now=now, is_brief=True))
+        return render(request, "deadletters/subjects/_affected_counts.html", context)
+    if not (filters.subject_type or filters.after):
+        context["counts"] = Section(name="affected", value=affected.count_by_type(filters, now=now))
+    context["page"], context["skipped"] = affected.get_page(filters, now=now)
+    return render(request, "deadletters/subjects/affected.html", {**context, "objects": get_filter_objects(filters)})
 
 
 @require_permission(permissions.VIEW)

@@ -26,6 +26,7 @@ from deadletters.models import (
     DeadLetter,
     DeadLetterSubject,
     FailureGroup,
+    GroupFingerprint,
     ItemState,
     LetterSearchEntry,
     OperatorAction,
@@ -85,9 +86,15 @@ def pages(bench: Bench) -> None:
     for name, milliseconds in admin_times.items():
         admin = bench.report(f"admin {name}", "ms", [Sample(value) for value in milliseconds])
         bench.check(f"admin / {name}", admin / times[name], at_least=10)
-    # Common attributes analyse samples of payloads. They load separately and are exempt from the target.
-    slowest = max((name for name in times if "attributes" not in name), key=times.get)
+    # Common attributes and affected subjects read many letters. They load separately and are exempt from the target.
+    slowest = max((name for name in times if "attributes" not in name and "affected" not in name), key=times.get)
     bench.check(f"{slowest} / list", times[slowest] / times["list"], at_most=3)
+
+    url = f"{reverse('deadletters:affected_list')}?group={create_large_group(bench.letters // 10).pk}"
+    if "data-limit" in client.get(url, headers={"hx-request": "true"}).text:
+        errors.append("The affected subjects of the large group were not all counted.")
+    affected = measure("affected subjects, large group", url, hx_request="true")
+    bench.check("affected subjects, large group / list", affected / times["list"], at_most=10)
     assert not errors, errors  # Only now, because seeding takes too long to repeat for each broken page.
 
 
@@ -164,6 +171,17 @@ def seed(count: int) -> DeadLetter:
     update_index()
     execute("VACUUM ANALYZE")
     return oldest
+
+
+def create_large_group(count: int) -> FailureGroup:
+    """Move `count` letters, spread over the whole table, to one group."""
+    fingerprint = GroupFingerprint.objects.order_by("-group__letters")[0]
+    key = {"error_fingerprint": fingerprint.fingerprint, "error_fingerprint_version": fingerprint.version}
+    others = DeadLetter.objects.exclude(**key).order_by("source_id").values("pk")
+    missing = max(count - DeadLetter.objects.filter(**key).count(), 0)
+    DeadLetter.objects.filter(pk__in=others[:missing]).update(**key)
+    execute("VACUUM ANALYZE")
+    return fingerprint.group
 
 
 def get_urls() -> dict[str, str]:

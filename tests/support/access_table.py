@@ -87,6 +87,8 @@ ACCESS_RULES = {
     "group_merge": form_page(permissions.TRIAGE),
     "common_attributes": page(),
     "subject_list": page(),
+    "affected_list": page(),
+    "affected_export": download(),
     "subject_detail": page(),
     "subject_add_note": action(permissions.TRIAGE),
     "subject_erase": form_page(permissions.PURGE),

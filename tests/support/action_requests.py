@@ -23,7 +23,7 @@ from tests.support.html import get_form_data, select_one
 from tests.support.letter_page import get_hidden_fields
 from tests.support.urls import get_url
 
-EXPORTS = ("letter_list_export", "letter_export", "audit_export")
+EXPORTS = ("letter_list_export", "letter_export", "audit_export", "affected_export")
 """GET endpoints that are audited because they export data."""
 
 

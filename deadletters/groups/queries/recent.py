@@ -1,19 +1,16 @@
 """Summarize a sample of a group's newest letters."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 from uuid import UUID
 
-from django.db.models import Count
 from django.utils import timezone
 
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.detail import MANUAL_LINKS
-from deadletters.models import DeadLetter, DeadLetterSubject
-from deadletters.models.subjects import IS_AMONG_FIRST
+from deadletters.models import DeadLetter
 
 SAMPLE_SIZE = 200
 TOP_VALUES = 6
@@ -27,14 +24,12 @@ class RecentLetters:
         letters: Up to `SAMPLE_SIZE` letters, newest first.
         destinations: (value, letter count) pairs, most common first. `builds` has the same shape.
         stream_count: The number of distinct streams in the sample.
-        subjects: Dictionaries with the keys "type", "id" and "count", most common first.
     """
 
     letters: Sequence[DeadLetter]
     stream_count: int
     destinations: Sequence[tuple[str, int]]
     builds: Sequence[tuple[str, int]]
-    subjects: Sequence[Mapping[str, Any]]
 
     @property
     def sample_size(self) -> int:
@@ -50,18 +45,11 @@ def get_recent_letters(filters: LetterFilter) -> RecentLetters:
     querysets = listing.get_querysets(filters, timezone.now())
     letters = listing.fetch(querysets, None, SAMPLE_SIZE, "stream_id", "generation")
     destinations = Counter(filter(None, (letter.perspective_name or letter.destination for letter in letters)))
-    subjects = (
-        DeadLetterSubject.objects.filter(IS_AMONG_FIRST, dead_letter__in=letters)
-        .values("type", "id")
-        .annotate(count=Count("dead_letter", distinct=True))
-        .order_by("-count", "type", "id")
-    )
     return RecentLetters(
         letters=letters,
         stream_count=len({letter.stream_id for letter in letters if letter.stream_id}),
         destinations=destinations.most_common(TOP_VALUES),
         builds=Counter(letter.generation for letter in letters if letter.generation).most_common(TOP_VALUES),
-        subjects=list(subjects[:TOP_VALUES]),
     )
 
 

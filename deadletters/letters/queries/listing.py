@@ -118,11 +118,7 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         letters = fetch(querysets, filters.after, filters.size + 1)
         skipped = [Omission.SCAN] if truncated else []
     rows = with_subjects(letters[: filters.size])
-    if (filters.reads_payloads or filters.search_text) and _exists(_get_unindexed(filters, now)):
-        skipped.append(Omission.INDEX)
-    unsearchable = (_apply_scan_filters(letters, replace(filters, searchable="no")) for letters in candidates)
-    if filters.reads_payloads and not filters.searchable and _exists(list(unsearchable)):
-        skipped.append(Omission.HIDDEN)
+    skipped += find_omissions(filters, now)
 
     # Using a future-dated letter as the newest would hide every arrival until that date.
     cursors = (get_cursor(row) for row in rows if row.letter.dead_lettered_at <= now + MAX_CLOCK_SKEW)
@@ -135,6 +131,17 @@ def get_page(filters: LetterFilter, *, now: datetime) -> LetterPage:
         querysets=querysets,
         skipped=skipped,
     )
+
+
+def find_omissions(filters: LetterFilter, now: datetime) -> list[Omission]:
+    """Return why a search cannot read every letter that the other terms select."""
+    skipped = []
+    if (filters.reads_payloads or filters.search_text) and _exists(_get_unindexed(filters, now)):
+        skipped.append(Omission.INDEX)
+    if filters.reads_payloads and not filters.searchable:
+        unsearchable = select_matching(replace(filters, searchable="no"), now=now, include_recovered=True)
+        skipped += [Omission.HIDDEN] if _exists(unsearchable) else []
+    return skipped
 
 
 def iter_pages(filters: LetterFilter, limit: int, *, size: int, now: datetime) -> Iterator[LetterPage]:
@@ -170,6 +177,16 @@ def select_matching(
     """
     candidates = _apply_indexed_filters(filters, now, include_recovered=include_recovered)
     return [_apply_scan_filters(letters, filters) for letters in candidates]
+
+
+def select_newest(
+    filters: LetterFilter, condition: Q, limit: int | None, *, now: datetime
+) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
+    """Return disjoint querysets that each read up to `limit` letters, and whether older letters were left out."""
+    candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
+    ends = merge_newest((letters.values_list(*SORT_KEY) for letters in candidates), 1, offset=limit) if limit else []
+    is_newer = newer_than(Cursor(at=ends[0][0], id=ends[0][1]) if ends else None)
+    return [_apply_scan_filters(letters.filter(is_newer), filters) for letters in candidates], bool(ends)
 
 
 def select_for_action(

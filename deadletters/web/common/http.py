@@ -38,6 +38,7 @@ PAGE_URL_NAMES = {
     "common_attributes",
     "group_by_fingerprint",
     "subject_list",
+    "affected_list",
     "subject_detail",
     "run_list",
     "run_detail",

@@ -82,7 +82,7 @@ def test_action_rolls_back_if_audit_fails(root, name):
 @pytest.mark.parametrize("name", EXPORTS)
 def test_export_is_audited(root, name):
     letter = create_letter()
-    args = {"letter_list_export": ["csv"], "audit_export": ["csv"]}.get(name, [letter.pk])
+    args = {"letter_list_export": ["csv"], "audit_export": ["csv"], "affected_export": []}.get(name, [letter.pk])
 
     response = root.get(reverse(f"deadletters:{name}", args=args))
     assert response.status_code == 200

@@ -10,6 +10,7 @@ from rest_framework.serializers import Serializer
 
 from deadletters.api.urls import endpoints
 from deadletters.filters import (
+    AffectedFilter,
     AuditFilter,
     GroupFilter,
     InboxFilter,
@@ -64,6 +65,8 @@ FILTERS = {
     "common_attributes": LetterFilter,
     "group_list": GroupFilter,
     "subject_list": SubjectFilter,
+    "affected_list": AffectedFilter,
+    "affected_export": AffectedFilter,
     "run_list": RunFilter,
     "run_detail": ItemFilter,
     "audit_list": AuditFilter,

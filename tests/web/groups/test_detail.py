@@ -89,12 +89,12 @@ def test_chart_covers_the_latest_failure(page, days, span):
 def test_affected_values_come_from_the_newest_letters(page, group, monkeypatch):
     monkeypatch.setattr(recent, "SAMPLE_SIZE", 2)
     for _ in range(2):
-        add_letter(group, generation="build-2", subjects=[("order", "7")], stream_id=uuid4())
+        add_letter(group, generation="build-2", stream_id=uuid4())
 
     response = page.get(group.get_absolute_url())
 
-    assert [get_text(value) for value in select(response, "#affected dd")] == ["order 7 2", "build-2 2", "2"]
-    assert "2" in get_text(response, "#affected h2 small")
+    assert [get_text(value) for value in select(response, "#affected dd")] == ["build-2 2", "2"]
+    assert "2" in get_text(response, "#affected [data-sample]")
 
 
 def test_past_recoveries_cover_runs_and_single_letters(page, group):

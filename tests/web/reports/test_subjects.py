@@ -229,9 +229,30 @@ def test_history_combines_the_events_of_all_letters(page, operator):
 
     events = response.context["timeline"].events
     kinds = Counter(event.kind for event in events)
-    assert kinds == {"dead-lettered": 3, "sent": 1, "recovered": 1, "note": 1, "action": 1}
+    assert kinds == {"dead-lettered": 2, "sent": 1, "recovered": 1, "note": 1, "action": 1}
     assert [event.at for event in events] == sorted((event.at for event in events), reverse=True)
     assert "hunter2" not in response.text
+
+
+def test_error_is_listed_once_unless_it_repeats(page):
+    create_order_letter(error="OSError: disk full")
+    assert get_text(open_subject(page), "main").count("disk full") == 1
+
+    create_order_letter(error="OSError: disk full")
+    response = open_subject(page)
+    assert len(select(response, "#errors li")) == 1
+    assert not select(response, "#timeline")
+
+
+def test_lists_show_the_latest_error_masked(page):
+    latest = create_order_letter(error="KeyError: password=hunter2", dead_lettered_at=NOON + timedelta(days=1))
+    create_order_letter(error="OSError: disk", dead_lettered_at=NOON)
+    rollup.roll_up()
+
+    for params in ({}, {"type": "order"}):
+        response = page.get("/subjects/", params)
+        assert get_text(response, ".latest-error a") == f"KeyError: password={MASK}"
+        assert select_one(response, ".latest-error time")["datetime"] == latest.dead_lettered_at.isoformat()
 
 
 def submit_action(page, form_id):

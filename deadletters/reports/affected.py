@@ -1,0 +1,189 @@
+"""Count, list and export the subjects of the letters that match a filter.
+
+A subject's counts cover only the matching letters. A result that may lack subjects comes with sentences that say why.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from django.core.exceptions import EmptyResultSet, ValidationError
+from django.db import DatabaseError
+from django.db.models import Q, Value
+from django.utils import translation
+from django.utils.translation import gettext as _
+
+from deadletters.audit import log
+from deadletters.conf import conf
+from deadletters.core import permissions
+from deadletters.core.digests import get_sort_salt
+from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.filters import STATUSES, AffectedFilter, CountCursor, CursorPage
+from deadletters.letters.queries import listing
+from deadletters.models import DeadLetterSubject, RecoveryItem, RecoveryStatus
+from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
+from deadletters.reports.export_queries import PAGE_SIZE
+from deadletters.subjects import scan
+from deadletters.subjects.listing import MAX_TYPES, SubjectRow
+from deadletters.subjects.rules import load_rules
+from queues.db import fetch_all
+from queues.masking.text import mask_subject, mask_text
+
+MAX_EXPORTED = 100_000
+SAMPLE_SIZE = listing.COUNT_CAP
+"""The newest letters that are read if reading all of them takes too long."""
+RECENT_LETTERS = 50
+"""Without a filter, a subject's latest error is taken from this many letters: those with the highest IDs."""
+
+_WITH_LETTERS = "WITH letters (id, status, failed_at, is_counted) AS ({})"
+_COUNT_BY_TYPE = """
+SELECT type, count(*)
+  FROM (SELECT DISTINCT s.subject_key, s.type
+          FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id WHERE l.is_counted) subjects
+ GROUP BY type ORDER BY count(*) DESC, type LIMIT %s
+"""
+_LIST = f"""
+SELECT * FROM (
+       SELECT count(*) FILTER (WHERE l.status = {RecoveryStatus.PENDING}) AS n,
+              md5(%s || s.subject_key)::uuid AS sort_key, s.subject_key, array_agg(l.status),
+              (array_agg(l.id ORDER BY l.failed_at DESC, l.id DESC))[1], count(*) OVER ()
+         FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id
+        WHERE %s = '' OR s.type = %s GROUP BY s.subject_key HAVING bool_or(l.is_counted)) subjects
+ WHERE %s::uuid IS NULL OR (-n, sort_key) > (-%s::bigint, %s::uuid)
+ ORDER BY n DESC, sort_key LIMIT %s
+"""  # noqa: S608 - built from constants
+_LATEST_LETTERS = """
+SELECT DISTINCT ON (key) key, l.dead_letter_id
+  FROM unnest(%s::uuid[]) key
+ CROSS JOIN LATERAL (SELECT * FROM deadletters_subjects WHERE subject_key = key ORDER BY dead_letter_id DESC LIMIT %s) s
+ CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters WHERE dead_letter_id = s.dead_letter_id LIMIT 1) l
+ ORDER BY key, l.dead_lettered_at DESC, l.dead_letter_id DESC
+"""
+
+
+def count_by_type(
+    filters: AffectedFilter, *, now: datetime, is_brief: bool = False
+) -> tuple[list[tuple[str, int]], list[str]]:
+    """Return the number of subjects of each unmasked type, largest first, and why subjects may be missing.
+
+    `is_brief` is for a section of another page. It has less time, and reads every letter only of a group or a run.
+    """
+    seconds = conf().section_timeout_seconds if is_brief else conf().page_timeout_seconds / 2
+    if is_brief and not (filters.group or filters.fingerprint or filters.run):
+        seconds = 0
+    counts, skipped = _query(filters, _COUNT_BY_TYPE, [MAX_TYPES + 1], now=now, seconds=seconds)
+    if len(counts) > MAX_TYPES:
+        skipped.append(_("Only %(limit)s types of subject are shown.") % {"limit": MAX_TYPES})
+    return counts[:MAX_TYPES], skipped
+
+
+def get_page(filters: AffectedFilter, *, now: datetime) -> tuple[CursorPage[SubjectRow], list[str]]:
+    """Return a page of subjects, most open letters first, and why subjects may be missing."""
+    matches, skipped = _list(filters, filters.size + 1, now)
+    last = matches[filters.size - 1] if len(matches) > filters.size else None
+    cursor = CountCursor(count=last[0], id=last[1]) if last else None
+    total = matches[0][-1] if matches else 0
+    return CursorPage(rows=_build_rows(matches[: filters.size]), next=cursor, total=total), skipped
+
+
+def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tuple[Iterator[str], bool]:
+    """Return a lazy, masked CSV export of up to `MAX_EXPORTED` subjects, and whether it is complete. It is audited.
+
+    Raises:
+        PermissionDenied: The user lacks the view permission.
+        ValidationError: The filter has a cursor.
+    """
+    actor = log.authorize(user, permissions.VIEW)
+    if filters.after is not None:
+        raise ValidationError(_("An export starts with the first subject. Remove “after”."), code="unexpected_cursor")
+    with translation.override(None):
+        description = mask_text(filters.describe())
+        matches, skipped = _list(filters, MAX_EXPORTED, now)
+    total = matches[0][-1] if matches else 0
+    log.record(actor=actor, action="export", after={"format": "csv", "filter": description, "subjects": len(matches)})
+    export = stream_export(
+        (_serialize(matches[start : start + PAGE_SIZE]) for start in range(0, len(matches), PAGE_SIZE)),
+        ExportFormat.CSV,
+        noun="subjects",
+        description=description,
+        started_at=now,
+        total=total,
+        limit=MAX_EXPORTED,
+        skipped={"letters": " ".join(skipped)} if skipped else {},
+    )
+    return export, total == len(matches) and not skipped
+
+
+def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
+    """Set `latest` on rows from `subjects.listing`, which are not limited by a letter filter."""
+    letter_ids = dict(fetch_all(_LATEST_LETTERS, [[row.key for row in rows], RECENT_LETTERS]))
+    letters = listing.get_summaries(letter_ids.values())
+    return [replace(row, latest=letters.get(letter_ids[row.key])) if row.key in letter_ids else row for row in rows]
+
+
+def _list(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Any], list[str]]:
+    count, key = (filters.after.count, filters.after.id) if filters.after else (None, None)
+    params = [get_sort_salt(), filters.subject_type, filters.subject_type, key, count, key, limit]
+    return _query(filters, _LIST, params, now=now, seconds=conf().page_timeout_seconds / 2)
+
+
+def _query(
+    filters: AffectedFilter, sql: str, params: Sequence[Any], *, now: datetime, seconds: float
+) -> tuple[list[Any], list[str]]:
+    """Run `sql` over all matching letters or, if that takes more than `seconds`, over the newest `SAMPLE_SIZE`."""
+    in_run = Q(pk__in=RecoveryItem.objects.filter(run=filters.run).values("dead_letter_id")) if filters.run else Q()
+    # A letter that was given up as a duplicate has had its call made by another letter.
+    is_counted = ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None) if filters.still else Value(True)
+    skipped = [str(omission.label) for omission in listing.find_omissions(filters, now)]
+    if scan.list_unseen(load_rules().version, 1):
+        skipped.append(_("The subject rules have not been applied to every letter yet."))
+
+    def fetch(limit: int | None) -> tuple[list[Any], list[str]]:
+        querysets, is_truncated = listing.select_newest(filters, in_run, limit, now=now)
+        columns = ("pk", "recovery_status", "dead_lettered_at", is_counted)
+        first, *others = (letters.order_by().values_list(*columns) for letters in querysets)
+        try:
+            selection, selection_params = first.union(*others, all=True).query.sql_with_params()
+        except EmptyResultSet:  # The group does not exist.
+            return [], []
+        rows = fetch_all(_WITH_LETTERS.format(selection) + sql, [*selection_params, *params])
+        truncation = _("Only the newest %(limit)s letters were checked.") % {"limit": f"{SAMPLE_SIZE:,}"}
+        return rows, [truncation, *skipped] if is_truncated else skipped
+
+    if seconds:
+        try:
+            with statement_timeout(seconds):
+                return fetch(None)
+        except DatabaseError as error:
+            if not is_timeout(error):
+                raise
+    return fetch(SAMPLE_SIZE)
+
+
+def _build_rows(matches: Sequence[Any]) -> list[SubjectRow]:
+    """Load the names and latest letters for rows of `_LIST`. A subject that has just been erased is left out."""
+    letters = listing.get_summaries(match[4] for match in matches)
+    links = DeadLetterSubject.objects.filter(dead_letter__in=letters, subject_key__in=[match[2] for match in matches])
+    subjects = {subject.subject_key: subject for subject in links}
+    return [
+        SubjectRow(key=key, type=subject.type, id=subject.id, by_status=Counter(statuses), latest=letters.get(latest))
+        for _open, _sort_key, key, statuses, latest, _total in matches
+        if (subject := subjects.get(key))
+    ]
+
+
+def _serialize(matches: Sequence[Any]) -> list[dict[str, Any]]:
+    with translation.override(None):
+        return [
+            {
+                "type": mask_text(row.type),
+                "id": mask_subject(row.type, row.id),
+                **{name: row.by_status.get(status, 0) for name, status in STATUSES.items()},
+                "latest_error": row.latest and row.latest.error_line,
+                "latest_error_at": row.latest and format_time(row.latest.dead_lettered_at),
+                "latest_letter": row.latest and row.latest.pk,
+            }
+            for row in _build_rows(matches)
+        ]

@@ -1,0 +1,28 @@
+"""Template filters for counts of subjects."""
+
+import re
+
+from django import template
+
+from deadletters.core.labels import display_name
+from deadletters.filters.fields import MAX_NAME
+from queues.masking.text import mask_text
+
+register = template.Library()
+
+# Subject types are identifiers from the application's code, so they get English plurals in every language.
+_PLURALS = ((r"(ss|us|x|ch|sh)$", r"\1es"), (r"([^aeou])y$", r"\1ies"), (r"([a-rt-z])$", r"\1s"))
+
+
+@register.filter
+def type_noun(subject_type: str, count: int) -> str:
+    """Return the masked name of a subject type, in the plural unless `count` is 1."""
+    name = display_name(subject_type)
+    plurals = (re.sub(pattern, ending, name) for pattern, ending in _PLURALS if re.search(pattern, name))
+    return name if count == 1 else next(plurals, name)
+
+
+@register.filter
+def type_value(subject_type: str) -> str:
+    """Return the `subject_type` parameter for a type, or "" if no filter selects it or it contains a secret."""
+    return subject_type if subject_type == mask_text(subject_type).strip()[:MAX_NAME] else ""

@@ -1,0 +1,182 @@
+"""The subjects that a group, a run or a filter affects."""
+
+import csv
+import io
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+from django.db import connection
+
+from deadletters.groups import rollup
+from deadletters.models import (
+    DeadLetter,
+    FailureGroup,
+    GroupFingerprint,
+    OperatorAction,
+    RecoveryStatus,
+    RunState,
+    SubjectRule,
+)
+from deadletters.reports import affected
+from deadletters.templatetags.deadletters_subjects import type_noun
+from queues.masking.text import MASK
+from tests.support.factories import NOON, create_letter, create_run
+from tests.support.html import HTMX, get_links, get_text, select
+
+pytestmark = pytest.mark.django_db
+
+URL = "/subjects/affected"
+
+
+def load_counts(page, url):
+    """Return the responses for the counts that a page loads separately."""
+    return [page.get(loader["hx-get"], headers=HTMX) for loader in select(page.get(url), ".affected[hx-get]")]
+
+
+def get_sentence(response):
+    return get_text(response, "[data-counts]")
+
+
+def get_rows(response):
+    return [[get_text(cell) for cell in select(row, "td")] for row in select(response, "[data-row]")]
+
+
+def download(page, url=f"{URL}.csv"):
+    """Return the rows of an export, its last line, and whether its name presents it as complete."""
+    response = page.get(url)
+    *rows, last = csv.reader(io.StringIO(response.getvalue().decode(), newline=""))
+    records = [dict(zip(rows[0], row, strict=True)) for row in rows[1:]]
+    return records, last[0], "incomplete" not in response["Content-Disposition"]
+
+
+def create_orders(count):
+    return [create_letter(subjects=[("order", str(number))]) for number in range(count)]
+
+
+def test_figures_of_a_merged_group_lead_to_its_subjects(page):
+    create_letter(subjects=[("customer", "ann"), ("order", "1")], error="OSError: disk")
+    create_letter(subjects=[("customer", "bob"), ("order", "2")], error="OSError: disk", status=RecoveryStatus.HELD)
+    latest = create_letter(
+        subjects=[("customer", "ann"), ("order", "3")], error="KeyError: sku", status=RecoveryStatus.RECOVERED
+    )
+    rollup.roll_up()
+    group = FailureGroup.objects.first()
+    GroupFingerprint.objects.update(group=group)
+    create_letter(subjects=[("customer", "ann"), ("customer", "eve")], error="TypeError: other group")
+
+    (counts,) = load_counts(page, group.get_absolute_url())
+    _orders, customers, _orders_csv, customers_csv = get_links(counts, "a")
+
+    assert get_sentence(counts) == "Affected: 3 orders and 2 customers"
+    assert get_rows(page.get(customers)) == [["customer ann", "1", "1", "2"], ["customer bob", "0", "0", "1"]]
+    assert get_links(page.get(customers), ".latest-error a")[0] == latest.get_absolute_url()
+    (ann, bob), _last, is_complete = download(page, customers_csv)
+    assert (ann["id"], ann["open"], ann["recovered"], ann["latest_error"]) == ("ann", "1", "1", "KeyError: sku")
+    assert (bob["held"], is_complete) == ("1", True)
+    assert OperatorAction.objects.get(action="export").after["subjects"] == 2
+    assert customers_csv in get_links(page.get(URL, {"group": group.pk}), "a[download]")  # Without JavaScript.
+
+
+def test_letter_list_counts_the_subjects_of_its_filter(page):
+    create_orders(2)
+    create_letter(subjects=[("order", "9")], message_type="100%s", status=RecoveryStatus.HELD)
+
+    assert get_sentence(*load_counts(page, "/letters/")) == "Affected: 2 orders"
+    assert get_sentence(*load_counts(page, "/letters/?type=100%25s")) == "Affected: 1 order"
+
+
+def test_ended_run_shows_who_is_still_affected(page):
+    statuses = {"ann": "RECOVERED", "bob": "PERMANENTLY_FAILED", "eve": "REDELIVERED", "joe": "PENDING"}
+    letters = [create_letter(subjects=[("customer", name)], status=RecoveryStatus[s]) for name, s in statuses.items()]
+    letters.append(create_letter(subjects=[("customer", "joe")], status=RecoveryStatus.RECOVERED))
+    DeadLetter.objects.filter(pk=letters[1].pk).update(duplicate_of=letters[0].pk)
+    create_letter(subjects=[("customer", "ann")])
+    run = create_run(letters, state=RunState.FINISHED)
+
+    still, everyone = load_counts(page, run.get_absolute_url())
+
+    assert (get_sentence(still), get_sentence(everyone)) == ("Still affected: 2 customers", "Affected: 4 customers")
+    rows = get_rows(page.get(get_links(still, "a")[0]))
+    assert rows == [["customer joe", "1", "1", "2"], ["customer eve", "0", "0", "1"]]
+
+
+def test_pages_contain_every_subject_once(page):
+    create_letter(subjects=[("order", str(number)) for number in range(27)])
+    create_letter(subjects=[("order", "5")], dead_lettered_at=NOON + timedelta(days=1))
+
+    first = page.get(URL, {"size": 25})
+    second = page.get(get_links(first, "a[rel=next]")[0])
+
+    names = [row[0] for row in get_rows(first) + get_rows(second)]
+    assert (names[0], len(names), len(set(names))) == ("order 5", 27, 27)
+    assert get_text(second, "#results h2") == "27 subjects"
+
+
+def test_result_that_reaches_its_deadline_is_a_lower_bound(page, monkeypatch):
+    create_orders(3)
+    rollup.roll_up()
+    select_newest = affected.listing.select_newest
+
+    def time_out_without_limit(filters, condition, limit, *, now):
+        if limit is None:
+            connection.cursor().execute("SET LOCAL statement_timeout = 1; SELECT pg_sleep(5)")
+        return select_newest(filters, condition, limit, now=now)
+
+    monkeypatch.setattr(affected.listing, "select_newest", time_out_without_limit)
+    monkeypatch.setattr(affected, "SAMPLE_SIZE", 2)
+
+    (counts,) = load_counts(page, FailureGroup.objects.get().get_absolute_url())
+    records, last, is_complete = download(page)
+
+    assert get_sentence(counts) == "Affected: at least 2 orders"
+    assert get_text(page.get(URL), "#results h2") == "At least 2 subjects"
+    assert ({record["id"] for record in records}, is_complete) == ({"1", "2"}, False)
+    assert "newest 2 letters" in last
+
+
+def test_export_beyond_the_limit_is_marked(page, monkeypatch):
+    create_orders(3)
+    monkeypatch.setattr(affected, "MAX_EXPORTED", 2)
+
+    records, last, is_complete = download(page)
+
+    assert (len(records), "Truncated" in last, is_complete) == (2, True, False)
+
+
+def test_letters_that_wait_for_the_index_or_a_rule_make_the_result_incomplete(page):
+    create_orders(1)
+    assert not download(page, f"{URL}.csv?payload=anything")[2]
+    assert download(page)[2]
+
+    SubjectRule.objects.create(subject_type="customer", expression="payload.customer")
+    assert get_sentence(page.get(URL, headers=HTMX)) == "Affected: at least 1 order"
+
+
+def test_secrets_are_masked_and_cannot_be_guessed(page):
+    subjects = [("api_key", "hunter2"), ("token=hunter2", "1"), ("order", "=1+1")]
+    create_letter(subjects=subjects, error="KeyError: password=hunter2")
+
+    records, _last, _is_complete = download(page)
+
+    assert sorted(record["id"] for record in records) == sorted([MASK, MASK, "'=1+1"])
+    assert "hunter2" not in str(records) + page.get(URL).text + page.get(URL, headers=HTMX).text
+    assert not get_rows(page.get(URL, {"subject_type": "token=hunter2"}))
+
+
+@pytest.mark.parametrize("name", ["group", "run"])
+def test_unknown_group_or_run_has_no_subjects(page, name):
+    create_orders(1)
+
+    assert select(page.get(URL, {name: uuid4()}), ".empty-state")
+
+
+@pytest.mark.parametrize("query", ["gruop=1", "source=nowhere", f"after=1_{'0' * 32}"])
+def test_invalid_export_is_refused(page, query):
+    assert page.get(f"{URL}.csv?{query}").status_code == 400
+
+
+def test_types_get_english_plurals():
+    names = ["company", "day", "address", "orders", "订单"]
+
+    assert [type_noun(name, 2) for name in names] == ["companies", "days", "addresses", "orders", "订单"]
