@@ -188,7 +188,9 @@ def test_pages_cover_all_letters_with_either_query_plan(page, monkeypatch, large
     monkeypatch.setattr(queries, "PAGE_SIZE", 5)
     monkeypatch.setattr(queries, "LARGE_SUBJECT", large_subject)
     monkeypatch.setattr(queries, "SCAN_LIMIT", scan_limit)
-    letters = [create_order_letter(dead_lettered_at=NOON + timedelta(minutes=n // 2)) for n in range(8)]
+    letters = [
+        create_order_letter(dead_lettered_at=NOON + timedelta(minutes=n // 2), occurrence_count=2) for n in range(8)
+    ]
     create_letter(subjects=[("order", "2")], dead_lettered_at=NOON + timedelta(hours=9))
 
     first = open_subject(page)
