@@ -130,7 +130,7 @@ def test_run_can_select_external_source(page):
     create_letter(source_table="older")
 
     run = page.post(reverse("deadletters:run_create"), {"scope": "matching", "filter": "source=legacy.queue"})
-    response = page.get(run.headers["Location"])
+    response = page.get(run.headers["Location"], {"state": "waiting"})
     items = response.context["items"]
     assert response.status_code == 200
     assert [letter.pk for _, letter in items] == [expected.pk]

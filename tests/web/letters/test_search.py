@@ -349,7 +349,7 @@ def test_cursor_does_not_show_a_plain_hash_of_a_subject(page):
     link = select_one(page.get("/subjects/?type=api_key&size=25"), "a[rel=next]")["href"]
 
     assert not any(key in link or key.replace("-", "") in link for key in keys)
-    assert len(select(page.get("/subjects/" + link[link.index("?") :]), "tbody tr")) == 1
+    assert len(select(page.get("/subjects/" + link[link.index("?") :]), "tr[data-row]")) == 1
 
 
 def test_unindexed_filter_reports_its_scan_limit(page, monkeypatch):

@@ -14,7 +14,6 @@ from deadletters import tasks
 from deadletters.erasure.services import erase_subject
 from deadletters.filters import LetterFilter
 from deadletters.groups import rollup
-from deadletters.groups.queries.recent import get_recent_letters
 from deadletters.letters import search
 from deadletters.letters.services import purge_letters, retention
 from deadletters.models import (
@@ -230,7 +229,7 @@ def test_summaries_of_tasks_have_the_subjects_from_rules_but_not_the_headers_of_
     search.update_index()
     filters = LetterFilter(type="charge")
 
-    assert get_recent_letters(filters).subjects == [{"type": "order", "id": "42", "count": 5}]
+    assert "1 order" in get_text(page.get(reverse("deadletters:affected_list"), {"type": "charge"}))
     shared = {finding.attribute for finding in get_report(filters, now=timezone.now()).shared}
     assert {"subject=order:42", "header.tenant=north"} <= shared
     assert not any("null" in attribute or "lang" in attribute for attribute in shared)

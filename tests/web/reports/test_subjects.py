@@ -257,6 +257,14 @@ def test_lists_show_the_latest_error_masked(page):
         assert select_one(response, ".latest-error time")["datetime"] == latest.dead_lettered_at.isoformat()
 
 
+@pytest.mark.parametrize("error", [None, ""])
+def test_list_links_to_a_latest_letter_without_an_error(page, error):
+    letter = create_order_letter(error=error)
+    rollup.roll_up()
+
+    assert select_one(page.get("/subjects/"), ".latest-error a")["href"] == letter.get_absolute_url()
+
+
 def submit_action(page, form_id):
     """Create four letters for one subject, two of them open and one held, and submit one of its action forms."""
     subject_id = "a:b/ ?&é%"
