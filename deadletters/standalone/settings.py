@@ -278,6 +278,14 @@ structlog.configure(
     cache_logger_on_first_use=True,
 )
 logging.captureWarnings(True)
+
+
+def is_worth_logging(record: logging.LogRecord) -> bool:
+    """Return False for the line in which beat announces a tick, unless the level is DEBUG."""
+    return LOG_LEVEL == "DEBUG" or not record.getMessage().endswith(" (queues.tick)")
+
+
+# The web server pickles this for its workers where they are not forked, as on Python 3.14. It cannot contain a lambda.
 LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,
@@ -290,12 +298,7 @@ LOGGING = {
             else structlog.dev.ConsoleRenderer(colors=False),
         },
     },
-    "filters": {
-        "no_ticks": {
-            "()": "django.utils.log.CallbackFilter",
-            "callback": lambda record: LOG_LEVEL == "DEBUG" or "Sending due task" not in record.getMessage(),
-        },
-    },
+    "filters": {"no_ticks": {"()": "django.utils.log.CallbackFilter", "callback": is_worth_logging}},
     "handlers": {
         # Celery replaces sys.stderr with an object that logs.
         "console": {"class": "logging.StreamHandler", "formatter": "structlog", "stream": "ext://sys.__stderr__"},
