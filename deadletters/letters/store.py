@@ -17,6 +17,7 @@ from deadletters.connectors import task_counts
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.core import wakeups
+from deadletters.core.timeouts import statement_timeout
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter
 from deadletters.payloads.secrets import load_letter_secrets, load_message_secrets
@@ -122,7 +123,8 @@ class Store:
             wakeups.wake_dispatcher()
 
     def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
-        task_counts.add_counts(source, counts, age)
+        with statement_timeout(0.5):  # The drain loop, which also renews leases, waits for this.
+            task_counts.add_counts(source, counts, age)
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Mark the letter of a published message as redelivered; see `deadletters_settle_late_publish`."""

@@ -124,7 +124,7 @@ class DeadLetterStore(Protocol):
         """Update dead letters with the results of their recovery attempts."""
 
     def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
-        """Add each handler's "succeeded", "failed" and "logged_error" of the last `age` seconds to its totals."""
+        """Optional. Add each handler's "succeeded", "failed" and "logged_error" of the last `age` seconds."""
 
     def settle_late_publish(self, message: MessageIdentity) -> None:
         """Close the letter, if any, of an outbox message that was dead-lettered while it was being published."""

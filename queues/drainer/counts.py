@@ -6,6 +6,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from contextvars import ContextVar
 
+from django.db import transaction
+
 from deadletters.common.log_records import RecordFactory
 from queues.conf import dead_letter_store
 from queues.core.outcomes import OutcomeKind
@@ -53,9 +55,10 @@ class HandlerCounter:
     def save(self) -> None:
         """Hand the counts to the store. After an error they are dropped, because they may have been added."""
         try:
-            if self.started_at and (store := dead_letter_store()):
+            if self.started_at and (add_counts := getattr(dead_letter_store(), "add_counts", None)):
                 for source, counts in self.counts.items():
-                    store.add_counts(source, counts, time.time() - self.started_at)
+                    with transaction.atomic():  # An error must not break the transaction of an inline drain.
+                        add_counts(source, counts, time.time() - self.started_at)
         except Exception as error:
             log.warning("handler_counts_not_saved", error=str(error))
         self.counts.clear()

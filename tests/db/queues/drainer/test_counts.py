@@ -1,15 +1,19 @@
 """Counting the final outcomes of handlers."""
 
 import logging
+from unittest.mock import Mock
 
 import pytest
 from django.db.models import Sum
 
 from deadletters.groups.refingerprint import update_groups
+from deadletters.letters.store import Store
 from deadletters.models import FailureGroup, TaskCount
 from queues import Terminal
 from queues.core.sources import OUTBOX
+from queues.db import execute
 from tests.support.html import get_text, select
+from tests.support.locking import lock_table
 from tests.support.threads import drain_threaded
 
 
@@ -51,3 +55,32 @@ def test_drain_saves_its_counts_and_survives_their_rejection(inbox, trigger):
     drain_threaded()
 
     assert TaskCount.objects.aggregate(total=Sum("succeeded")) == {"total": 3}
+
+
+@pytest.mark.django_db
+def test_locked_counts_do_not_block_a_drain(inbox):
+    inbox.put()
+    with lock_table("deadletters_task_counts"):
+        assert inbox.drain().messages == 1
+
+    assert not TaskCount.objects.exists()
+
+
+@pytest.mark.django_db
+def test_error_of_any_store_leaves_the_enclosing_transaction_usable(inbox, monkeypatch):
+    monkeypatch.setattr(Store, "add_counts", lambda *_: execute("SELECT 1 / 0"))
+    inbox.put()
+
+    inbox.drain()
+
+    assert not TaskCount.objects.exists()
+
+
+@pytest.mark.django_db
+def test_store_need_not_accept_counts(inbox, monkeypatch):
+    monkeypatch.delattr(Store, "add_counts")
+    monkeypatch.setattr("queues.drainer.counts.log", log := Mock())
+    inbox.put()
+
+    assert inbox.drain().messages == 1
+    log.warning.assert_not_called()
