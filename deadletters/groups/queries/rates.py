@@ -1,14 +1,14 @@
 """The failure rates of a group's tasks, from the counts that workers report."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from django.db.models import Case, Min, Q, Sum, When
+from django.db.models import Case, Count, Min, Q, Sum, When
 from django.db.models.functions import Coalesce
 
-from deadletters.connectors.task_counts import RETENTION
+from deadletters.connectors import task_counts
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import DeadLetter, SourceWorker, TaskCount
 from queues.core.sources import PERSPECTIVES
@@ -24,7 +24,8 @@ class TaskRate:
         task: Not masked.
         failures: The calls that failed with any error, not only the group's.
         later_successes: A lower bound for the successes after the group's last failure.
-        is_partial: The source had workers that report no counts.
+        is_partial: Calls may be missing. The source had workers that report no counts or too many task names, or the
+            group has more letters than there are `failures`.
     """
 
     source: str
@@ -58,12 +59,12 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
 
     `letters` are the group's newest. They name its perspectives, which are counted as a whole.
     """
-    seen = [(each.last_seen_at, each.source, each.name) for each in row.source_types if each.source != PERSPECTIVES]
-    seen += [
-        (letter.dead_lettered_at, PERSPECTIVES, letter.perspective_name or "")
+    sample = [
+        (letter.dead_lettered_at, letter.source_table, letter.perspective_name or letter.message_type)
         for letter in letters
-        if letter.source_table == PERSPECTIVES
     ]
+    seen = [(each.last_seen_at, each.source, each.name) for each in row.source_types if each.source != PERSPECTIVES]
+    seen += [(at, source, task) for at, source, task in sample if source == PERSPECTIVES]
     last_seen = {(source, task): at for at, source, task in sorted(seen)}
     keys = sorted(last_seen, key=last_seen.__getitem__, reverse=True)[:MAX_TASKS]
     if not keys:
@@ -72,15 +73,18 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     failed_at = max(filter(None, [row.last_seen_at, *last_seen.values()]))
 
     current = now.astimezone(UTC).replace(minute=0, second=0, microsecond=0)
-    hours = [current - timedelta(hours=age) for age in range(RETENTION // timedelta(hours=1))]
+    hours = [current - timedelta(hours=age) for age in range(task_counts.RETENTION // timedelta(hours=1))]
     hours = [hour for hour in hours if hour >= start]  # A list, so that the index finds each row of a task directly.
     uncounted = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
+    counts = TaskCount.objects.filter(hour__in=hours, source__in={key[0] for key in keys})
+    by_hour = counts.values("source", "hour").annotate(names=Count("*"))
+    capped = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
     later = Case(
         When(began_at__gt=failed_at, then="succeeded"),
         When(failure_reported_at__gte=failed_at, then="succeeded_since_failure"),
     )
     totals: Any = (
-        TaskCount.objects.filter(hour__in=hours, source__in={key[0] for key in keys}, task__in={key[1] for key in keys})
+        counts.filter(task__in={key[1] for key in keys})
         .alias(began_at=Coalesce("started_at", "hour"))
         .values("source", "task")
         .annotate(
@@ -89,14 +93,17 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
             failures=Sum("failed"),
             logged_errors=Sum("logged_error"),
             later_successes=Sum(later, default=0),
-            is_partial=Q(source__in=uncounted),
+            is_partial=Q(source__in=uncounted) | Q(source__in=capped),
         )
     )
     rates = {(values["source"], values["task"]): TaskRate(**values) for values in totals}
-    # Counts without a failure that is known to be in their period are behind, or come from other workers.
-    shown = [
-        rate
-        for key in keys
-        if (rate := rates.get(key)) and rate.calls and (rate.failures or last_seen[key] < rate.since)
-    ]
+    shown = []
+    for key in keys:
+        # Counts without a failure that is known to be in their period are behind, or come from other workers.
+        if (rate := rates.get(key)) and rate.calls and (rate.failures or last_seen[key] < rate.since):
+            known = sum(at >= rate.since and (source, task) == key for at, source, task in sample)
+            if len(last_seen) == 1:  # The group's trend is then the task's, and reaches beyond the sample.
+                trend = zip(hours, reversed(row.hours), strict=False)
+                known = max(known, sum(failures for hour, failures in trend if hour >= rate.since))
+            shown.append(replace(rate, is_partial=rate.is_partial or rate.failures < known))
     return GroupRates(shown, len(last_seen) - len(shown))

@@ -46,7 +46,8 @@ def test_history_spans_a_week_and_can_be_recovered(operator, settings, client) -
     (call,) = set(tasks.filter(message_type="shop.refresh_exchange_rate").values_list("origin__call", flat=True))
     assert call
     client.force_login(operator)
-    assert all(select(client.get(group.get_absolute_url()), "[data-rate]") for group in FailureGroup.objects.all())
+    pages = [client.get(group.get_absolute_url()) for group in FailureGroup.objects.all()]
+    assert all(select(page, "[data-rate]") and not select(page, "[data-partial]") for page in pages)
     assert set(RecoveryRun.objects.values_list("state", flat=True)) == {RunState.FINISHED}
     assert set(RecoveryItem.objects.values_list("state", flat=True)) == {ItemState.RECOVERED, ItemState.FAILED_AGAIN}
     assert not InboxMessage.objects.filter(message_type__startswith="shop.").exists()

@@ -6,8 +6,10 @@ from datetime import datetime, timedelta
 import pytest
 from django.utils import timezone
 
+from deadletters.connectors import task_counts
 from deadletters.connectors.task_counts import add_counts
 from deadletters.groups import refingerprint
+from deadletters.groups.queries import recent
 from deadletters.groups.queries.rates import MAX_TASKS
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint
 from tests.support.factories import create_letter
@@ -97,6 +99,30 @@ def test_no_rate_without_counts_that_include_the_failure(page):
 
     report(RemoteWorker(), 60, failed=1)
     assert select(get_page(page), "[data-partial]")
+
+
+def test_rate_is_incomplete_if_the_limit_on_names_dropped_counts(page):
+    fail()
+    report(RemoteWorker(), 40, failed=1)
+    assert not select(get_page(page), "[data-partial]")
+
+    names = {f"task{n}": {"failed": 1} for n in range(task_counts.MAX_TASKS - task_counts.RESERVED_TASKS)}
+    add_counts("billing", names | {"mail": {"succeeded": 99}}, age=3 * 3_600)
+
+    assert read(page, "rate") == ["100"]
+    assert select(get_page(page), "[data-partial]")
+
+
+@pytest.mark.parametrize(("minutes", "sample_size"), [(299, recent.SAMPLE_SIZE), (30, 1)])
+def test_rate_is_incomplete_while_it_has_fewer_failures_than_letters(page, monkeypatch, minutes, sample_size):
+    monkeypatch.setattr(recent, "SAMPLE_SIZE", sample_size)
+    for age in (400, minutes, minutes):
+        fail(minutes=age)
+    report(RemoteWorker(), 300, failed=1, succeeded=9)
+    assert select(get_page(page), "[data-partial]")
+
+    report(RemoteWorker(), 300, failed=1)
+    assert not select(get_page(page), "[data-partial]")
 
 
 def test_each_task_and_source_has_its_own_masked_rate(page):
