@@ -39,9 +39,12 @@ def search(request: HttpRequest) -> HttpResponse:
     subjects = subject_listing.get_page(SubjectFilter(q=filters.q, size=MAX_ROWS))
     letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     by_id = letters.rows if filters.exact_id else []
-    if not filters.exact_id and mask_text(text) == text:  # A match must not confirm a guess at a masked ID.
-        # An imported message's ID is stored as a hash unless it is a UUID.
-        by_id = listing.get_page(LetterFilter(q=str(get_source_id(text)), size=MAX_ROWS), now=now).rows
+    # An imported message's ID is stored as a hash unless it is a UUID with hyphens. A masked ID must not be confirmed.
+    if (source_id := get_source_id(text)) != filters.exact_id and mask_text(text) == text:
+        by_id = [*by_id, *listing.get_page(LetterFilter(q=str(source_id), size=MAX_ROWS), now=now).rows]
+    if filters.exact_id and not by_id:
+        filters = LetterFilter(q=filters.q[1:])  # The list reads a whole UUID as an ID, and a part of it as text.
+        letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     rows = list({row.letter.pk: row for row in (*by_id, *letters.rows)}.values())
 
     if not subjects.rows and by_id and len(rows) == 1:
@@ -50,5 +53,5 @@ def search(request: HttpRequest) -> HttpResponse:
         return redirect(get_list_url(filters))
     if not rows and [row.id for row in subjects.rows] == [text]:
         return redirect(reverse("deadletters:subject_detail", query={"type": subjects.rows[0].type, "id": text}))
-    context = {"site_query": filters.q, "subjects": subjects, "page": letters, "rows": rows, "now": now}
-    return render(request, "deadletters/search.html", context)
+    context = {"site_query": text[:MAX_TEXT], "subjects": subjects, "page": letters, "rows": rows, "now": now}
+    return render(request, "deadletters/search.html", context | {"all_letters_url": get_list_url(filters)})

@@ -7,6 +7,7 @@ import pytest
 from deadletters.groups import rollup
 from deadletters.letters import search
 from deadletters.models import RecoveryStatus
+from deadletters.web.search import MAX_ROWS
 from tests.support.factories import create_letter
 from tests.support.html import get_links, select, select_one
 from tests.support.protocol import RemoteWorker
@@ -26,7 +27,9 @@ def test_order_number_opens_the_order_even_if_it_was_recovered(page):
     assert find(page, " 1042 ").url == "/subject/?type=order&id=1042"
 
 
-@pytest.mark.parametrize("task_id", ["0a4bb4a6-5d0c-4b5e-9d37-1f6f2f4d8a11", "invoice-7"])
+@pytest.mark.parametrize(
+    "task_id", ["0a4bb4a6-5d0c-4b5e-9d37-1f6f2f4d8a11", "0a4bb4a65d0c4b5e9d371f6f2f4d8a11", "inv-7"]
+)
 def test_id_opens_the_letter(page, task_id):
     letter = RemoteWorker().fail(id=task_id)
 
@@ -38,6 +41,16 @@ def test_pasted_error_is_searched_as_text(page):
     letter = create_letter(error=error)
 
     assert str(letter.pk) in page.get(find(page, error).url).text
+
+
+@pytest.mark.parametrize("text", [str(uuid4()), uuid4().hex], ids=["hyphens", "hex"])
+def test_uuid_that_is_no_id_is_searched_as_text(page, text):
+    letters = [create_letter(error=f"LookupError: no cart {text}") for _ in range(MAX_ROWS + 1)]
+    assert str(letters[0].pk) in page.get(find(page, text).url).text
+
+    create_letter(subjects=[("cart", text)])
+    (url,) = get_links(find(page, text), "#letters .card-head a")
+    assert str(letters[0].pk) in page.get(url).text
 
 
 def test_text_with_several_meanings_shows_them_all(page):
@@ -54,6 +67,16 @@ def test_a_guess_at_a_secret_is_not_confirmed(page):
     secret = f"amqp://shop:{uuid4().hex}@broker"
     create_letter(subjects=[("url", secret)], error=f"OSError: {secret}")
     RemoteWorker().fail(id=secret)
+
+    response = find(page, secret)
+
+    assert response.status_code == 200
+    assert not select(response, "[data-row]")
+
+
+def test_a_guess_at_a_masked_id_of_32_digits_is_not_confirmed(page, settings):
+    settings.QUEUES = {**settings.QUEUES, "MASK_PATTERNS": ["[0-9a-f]{32}"]}
+    RemoteWorker().fail(id=(secret := uuid4().hex), error=f"OSError: {secret}")
 
     response = find(page, secret)
 
