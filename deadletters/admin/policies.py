@@ -18,7 +18,7 @@ from django.utils import timezone
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
-from deadletters.admin.policy_terms import describe_policy, get_reason_labels
+from deadletters.admin.policy_terms import describe_policy, describe_reason, get_reason_labels
 from deadletters.admin.prefill import PrefilledAdmin
 from deadletters.core import permissions
 from deadletters.core.exceptions import add_service_error
@@ -161,7 +161,7 @@ class RecoveryPolicyAdmin(PrefilledAdmin):
         "source_name",
         "message_type",
         "cause",
-        "failure_reason",
+        "reason",
         "is_automatic",
         "waits_for_canary",
         "max_recoveries",
@@ -172,6 +172,10 @@ class RecoveryPolicyAdmin(PrefilledAdmin):
     @admin.display(description="source", ordering="source")
     def source_name(self, policy: RecoveryPolicy) -> str | None:
         return describe_sources([policy.source]) if policy.source else None
+
+    @admin.display(description="failure reason", ordering="failure_reason")
+    def reason(self, policy: RecoveryPolicy) -> str | None:
+        return describe_reason(policy)
 
     def get_sources(self, obj: RecoveryPolicy) -> list[str] | None:
         return [obj.source] if obj.source else None

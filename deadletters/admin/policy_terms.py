@@ -1,18 +1,18 @@
 """Describe a recovery policy in the terms of its source."""
 
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 
 from django.utils import timezone
 
+from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.labels import display_name, get_label
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
 from deadletters.models import DeadLetter, ExhaustedAction, RecoveryPolicy
 from deadletters.policies.decisions import Decision, decide
-from deadletters.policies.simulate import PolicyChange, simulate
+from deadletters.policies.simulate import PolicyChange, exclude_masked_types, simulate
 from deadletters.recovery.progress import format_duration
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.sources import SOURCES
@@ -29,17 +29,26 @@ _OBSTACLES = {
     Decision.UNSUPPORTED: "no destination",
     Decision.REFUSED: "a recovery that was refused",
     Decision.GROUP_HELD: "a held group",
-    **dict.fromkeys((Decision.EXHAUSTED, Decision.HELD, Decision.GIVEN_UP), "no recoveries left"),
+    Decision.MUTED: "a mute, until that ends",
+    Decision.AWAITS_BUILD: "a mute or a fix that waits for a build",
+    Decision.EXHAUSTED: "no recoveries left, which a person has released or reopened",
 }
-"""Why an automatic policy does not recover an open letter."""
+"""Why an automatic policy leaves an open letter as it is."""
 
 
 def get_reason_labels(source: str) -> Mapping[int, str]:
     """Return the failure reasons that the letters of a source can have, in the terms of that source."""
     if source in SOURCES:
         return {reason: label for reason, label in _REASONS.items() if reason not in _WHIZBANG_REASONS}
-    connector = load_all_connectors().get(source)
+    connector = load_all_connectors().get(source) if source else None
     return (connector and connector.reason_labels) or _REASONS
+
+
+def describe_reason(policy: RecoveryPolicy) -> str | None:
+    """Return a policy's failure reason in the terms of its source, or None if it matches any reason."""
+    if (reason := policy.failure_reason) is None:
+        return None
+    return get_reason_labels(policy.source).get(reason) or _REASONS.get(reason, str(reason))
 
 
 def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter]) -> Iterator[str]:
@@ -53,19 +62,21 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     policy.pk = policy.pk or UNSAVED_ID
     change = PolicyChange(before=None, after=policy)
     simulation = simulate(change, seconds=COUNT_SECONDS)
-    obstacles = Counter[str]()
-    for decision, count in simulation.decisions.items():
-        if policy.is_automatic and policy.max_recoveries and decision in _OBSTACLES:
-            obstacles[_OBSTACLES[decision]] += count
+    decisions = simulation.decisions
+    obstacles = {text: decisions[key] for key, text in _OBSTACLES.items() if policy.is_automatic and decisions[key]}
+    exhausted = decisions[Decision.HELD] + decisions[Decision.GIVEN_UP] if policy.max_recoveries else 0
+    ending = "holds" if policy.exhausted_action == ExhaustedAction.HOLD else "gives up"
 
     def count_open(count: int) -> str:
         return f"{'' if simulation.is_complete else 'at least '}{count:,} open letter{'' if count == 1 else 's'}"
 
-    total = count_open(simulation.decisions.total() - obstacles.total())
-    yield f"For {total} and for future failures, this policy {_describe_action(policy)}."
+    total = count_open(decisions.total() - sum(obstacles.values()) - exhausted)
+    yield f"For {total} and for future failures, this policy {_describe_action(policy, ending)}."
+    if exhausted:
+        yield f"It immediately {ending} {count_open(exhausted)} with no recoveries left."
     for obstacle, count in obstacles.items():
-        yield f"It does not recover {count_open(count)} with {obstacle}."
-    if policy.is_automatic and not is_recovery_enabled():
+        yield f"It skips {count_open(count)} with {obstacle}."
+    if (policy.is_automatic or policy.cause == Cause.NO_HANDLER) and not is_recovery_enabled():
         yield "Nothing is recovered at the moment, because the recovery schedule is disabled."
     if not group_letters:
         return
@@ -73,12 +84,13 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     yield "A policy cannot select a group, so it also applies to other errors with the same source, type and reason."
     before, after = change.get_policy_sets(list(RecoveryPolicy.objects.all()))
     ids, now = [letter.pk for letter in group_letters], timezone.now()
-    old, new = (decide(ids, now=now, policies=policies) for policies in (before, after))
+    unmasked_ids = exclude_masked_types(ids)
+    old, new = (decide(unmasked_ids, now=now, policies=policies) for policies in (before, after))
     covered = [pk for pk in old if pk in new and new[pk].policy_id == policy.pk]
     if missed := len(ids) - len(covered):
         yield (
-            f"It does not apply to {missed:,} of the group's newest {len(ids):,} letters, which have another source,"
-            " type or reason, or a more specific policy."
+            f"It may not apply to {missed:,} of the group's newest {len(ids):,} letters, which have another source,"
+            " type or reason, a masked name, or a more specific policy."
         )
     newest = new[ids[0]].decision if ids[0] in covered else None
     if newest in (Decision.HAS_WARNINGS, Decision.LINKED_TASK, Decision.UNSUPPORTED, Decision.GROUP_HELD):
@@ -89,19 +101,25 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
             yield f"It overrides the {kind} policy “{display_name(other.name)}”."
 
 
-def _describe_action(policy: RecoveryPolicy) -> str:
+def _describe_action(policy: RecoveryPolicy, ending: str) -> str:
     letters = f"{display_name(policy.message_type)} letters" if policy.message_type else "letters"
     letters += f" from {describe_sources([policy.source]) if policy.source else 'any source'}"
     terms = [get_label(policy.cause)] if policy.cause and not (policy.source and policy.cause == Cause.IMPORTED) else []
-    if (reason := policy.failure_reason) is not None:
-        terms.append(get_reason_labels(policy.source).get(reason) or _REASONS.get(reason, str(reason)))
+    if reason := describe_reason(policy):
+        terms.append(reason)
     letters += f" ({', '.join(terms)})" if terms else ""
     if not policy.is_automatic:
+        if policy.cause == Cause.NO_HANDLER and not (policy.source or policy.message_type):
+            return f"leaves {letters} open until a worker has their handler, when they are recovered automatically"
         return f"leaves {letters} for a person to recover"
-    ending = "holds" if policy.exhausted_action == ExhaustedAction.HOLD else "gives up"
     if not policy.max_recoveries:
         return f"{ending} {letters} without recovering them"
     times = "once" if policy.max_recoveries == 1 else f"up to {policy.max_recoveries:,} times"
-    start = f"within about {format_duration(policy.cooldown_seconds)} of the failure"
-    start = "when the error clears" if policy.waits_for_canary else start
+    if policy.waits_for_canary:
+        return (
+            f"tries {letters} one at a time until the error clears, then recovers them {times}, and {ending} those that"
+            f" still fail, but holds them if the error lasts for {format_duration(conf().wait_seconds)}"
+        )
+    cooldown = format_duration(min(policy.cooldown_seconds, 86_400))  # The limit in `deadletters_evaluate_policy`.
+    start = f"within about {cooldown} of the failure"
     return f"recovers {letters} {times}, starting {start}, and then {ending} those that still fail"

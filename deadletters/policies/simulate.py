@@ -122,11 +122,8 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
     def load_batch(scope: PolicyScope, cursor: ScanCursor | None) -> tuple[Decisions, ScanCursor | None]:
         batch = queries.scan_by_scope(scope, after=cursor, limit=BATCH_ROWS)
         ids = [letter_id for letter_id in batch.ids if letter_id not in seen]
-        if scope.message_type:  # The counts must not show whether a masked type matches a pattern.
-            types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
-            ids = [
-                pk for pk, name, links in types if all(mask_text(each) == each for each in [name, *dict(links or [])])
-            ]
+        if scope.message_type:
+            ids = exclude_masked_types(ids)
         old = decide(ids, now=now, policies=before)
         new = decide(ids, now=now, policies=after, reschedule=True)
         return {pk: (old[pk], new[pk]) for pk in old if pk in new}, batch.cursor
@@ -152,6 +149,12 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
                     simulation.letter_ids.setdefault(effect, []).append(letter_id)
     simulation.is_complete = True
     return simulation
+
+
+def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
+    """Leave out letters whose type or linked task is masked. A count must not show whether it matches a pattern."""
+    types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
+    return [pk for pk, name, links in types if all(mask_text(each) == each for each in [name, *dict(links or [])])]
 
 
 def apply_change(change: PolicyChange) -> None:

@@ -42,6 +42,11 @@ def get_offers(client, letter):
     return get_links(client.get(group.get_absolute_url()), "#automation a")
 
 
+def summarize(client, url, **changes):
+    data = get_form_data(client.get(url), FORM) | changes | {"_simulate": "1"}
+    return get_text(client.post(url, data), "#policy-summary")
+
+
 def test_prefilled_policy_recovers_the_open_letters_and_the_next_failure(lead):
     worker = RemoteWorker()
     first = worker.fail(id="first", **TIME_LIMIT)
@@ -88,6 +93,45 @@ def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypat
     assert "at least" in get_text(lead.get(url), "#policy-summary")
 
 
+def test_summary_of_a_policy_without_recoveries_counts_the_letters_that_it_gives_up(lead):
+    worker = RemoteWorker()
+    worker.fail(id="logged", warnings=[CAUGHT_WARNING])
+    url = get_offers(lead, worker.fail())[0]
+
+    summary = summarize(lead, url, max_recoveries="0", exhausted_action="give_up")
+
+    assert "For 1 open letter " in summary
+    assert "1 open letter with a warning" in summary
+
+
+def test_summary_sets_apart_muted_letters_and_those_that_are_given_up_at_once(lead):
+    worker = RemoteWorker()
+    DeadLetter.objects.filter(pk=worker.fail(id="muted").pk).update(muted_until=timezone.now() + timedelta(days=9))
+    DeadLetter.objects.filter(pk=worker.fail(id="exhausted").pk).update(recovery_attempts=3)
+
+    summary = summarize(lead, get_offers(lead, worker.fail())[0], exhausted_action="give_up")
+
+    assert "For 1 open letter " in summary
+    assert "1 open letter with a mute" in summary
+    assert "gives up 1 open letter " in summary
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"), [({"cooldown_seconds": "604800"}, "24 h"), ({"waits_for_canary": "on"}, "one at a time")]
+)
+def test_summary_says_when_the_first_letter_is_sent(lead, changes, words):
+    assert words in summarize(lead, get_offers(lead, RemoteWorker().fail())[0], **changes)
+
+
+@pytest.mark.parametrize(("source", "is_manual"), [("", False), ("wh_inbox", True)])
+def test_summary_of_a_manual_policy_says_whether_letters_wait_for_a_handler(lead, source, is_manual):
+    policy, _ = RecoveryPolicy.objects.get_or_create(cause="no_handler", source=source, is_automatic=False)
+
+    summary = get_text(lead.get(admin_url(RecoveryPolicy, "change", policy.pk)), "#policy-summary")
+
+    assert ("for a person" in summary) == is_manual
+
+
 def test_summary_warns_of_a_group_that_is_never_recovered_automatically(lead):
     url = get_offers(lead, RemoteWorker().fail(source_reason="worker_died"))[0]
 
@@ -106,6 +150,15 @@ def test_form_offers_only_the_choices_of_the_source(lead):
     assert get_text(form, "#id_failure_reason [selected]").startswith("Time limit")
     assert not select(form, "select#id_cause, #id_failure_reason [value='8']")
     assert rejected.context["adminform"].form.has_error("failure_reason", "no_match")
+
+
+def test_list_names_a_reason_like_the_form(lead):
+    url = get_offers(lead, RemoteWorker().fail(**TIME_LIMIT))[0]
+    form = lead.get(url)
+
+    response = lead.post(url, get_form_data(form, FORM), follow=True)
+
+    assert get_text(form, "#id_failure_reason [selected]") in get_text(response, "#result_list")
 
 
 def test_existing_policy_keeps_values_that_are_not_offered(lead):
@@ -136,12 +189,27 @@ def test_masked_type_is_not_prefilled(lead):
     assert not select(response, "#policy-summary")
 
 
+def test_summary_does_not_confirm_a_guess_at_a_masked_type_in_the_group(lead):
+    masked, newest = create_letter(message_type="shop password=hunter2"), create_letter()
+    rollup.roll_up()
+    GroupFingerprint.objects.filter(fingerprint=masked.error_fingerprint).update(
+        group=GroupFingerprint.objects.get(fingerprint=newest.error_fingerprint).group
+    )
+    url = get_offers(lead, newest)[0]
+
+    right, wrong = (summarize(lead, url, message_type=f"*{guess}*").replace(guess, "") for guess in ("hunt", "fish"))
+
+    assert right == wrong
+
+
 def test_prefilled_alert_rule_reports_the_next_failure(lead):
     worker = RemoteWorker()
     url = get_offers(lead, worker.fail())[1]
 
-    lead.post(url, get_form_data(lead.get(url), "#alertrule_form"))
+    form = lead.get(url)
+    lead.post(url, get_form_data(form, "#alertrule_form"))
 
+    assert "starts with" in get_text(form, "#rule-summary")
     rule = AlertRule.objects.get()
     assert len(list(CONDITIONS[rule.kind](rule, timezone.now()))) == 1
 
