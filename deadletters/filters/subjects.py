@@ -25,12 +25,12 @@ class SubjectFilter(ListFilter):
 
 @dataclass(frozen=True, kw_only=True)
 class AffectedFilter(LetterFilter):
-    """Selects the subjects of matching letters. `still` leaves out a subject once all of those are recovered."""
+    """Selects the subjects of matching letters. `unrecovered` leaves out those whose letters are all recovered."""
 
     after: CountCursor | None = None  # type: ignore[assignment]
     run: str = term(IdField(label=_("Run")))
     subject_type: str = term(TextField(label=_("Subject type"), max_length=MAX_NAME))
-    still: str = term(ChoiceField({"yes": _("Yes")}, label=_("Still affected")))
+    unrecovered: str = term(ChoiceField({"yes": _("Yes")}, label=_("Still affected")))
 
     title = _("Affected subjects")
     unfiltered_title = _("All affected subjects")

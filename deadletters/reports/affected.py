@@ -1,6 +1,6 @@
 """Count, list and export the subjects of the letters that match a filter.
 
-A subject's counts cover only the matching letters. A result that may lack subjects comes with sentences that say why.
+A subject's counts cover only the matching letters. A result that may lack subjects comes with caveats that say why.
 """
 
 from collections import Counter
@@ -37,11 +37,11 @@ SAMPLE_SIZE = listing.COUNT_CAP
 RECENT_LETTERS = 50
 """Without a filter, a subject's latest error is taken from this many letters: those with the highest IDs."""
 
-_WITH_LETTERS = "WITH letters (id, status, failed_at, is_counted) AS ({})"
+_WITH_LETTERS = "WITH letters (id, status, failed_at, affects_subjects) AS ({})"
 _COUNT_BY_TYPE = """
 SELECT type, count(*)
   FROM (SELECT DISTINCT s.subject_key, s.type
-          FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id WHERE l.is_counted) subjects
+          FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id WHERE l.affects_subjects) subjects
  GROUP BY type ORDER BY count(*) DESC, type LIMIT %s
 """
 _LIST = f"""
@@ -50,7 +50,7 @@ SELECT * FROM (
               md5(%s || s.subject_key)::uuid AS sort_key, s.subject_key, array_agg(l.status),
               (array_agg(l.id ORDER BY l.failed_at DESC, l.id DESC))[1], count(*) OVER ()
          FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id
-        WHERE %s = '' OR s.type = %s GROUP BY s.subject_key HAVING bool_or(l.is_counted)) subjects
+        WHERE %s = '' OR s.type = %s GROUP BY s.subject_key HAVING bool_or(l.affects_subjects)) subjects
  WHERE %s::uuid IS NULL OR (-n, sort_key) > (-%s::bigint, %s::uuid)
  ORDER BY n DESC, sort_key LIMIT %s
 """  # noqa: S608 - built from constants
@@ -64,28 +64,28 @@ SELECT DISTINCT ON (key) key, l.dead_letter_id
 
 
 def count_by_type(
-    filters: AffectedFilter, *, now: datetime, is_brief: bool = False
+    filters: AffectedFilter, *, now: datetime, is_page_section: bool = False
 ) -> tuple[list[tuple[str, int]], list[str]]:
     """Return the number of subjects of each unmasked type, largest first, and why subjects may be missing.
 
-    `is_brief` is for a section of another page. It has less time, and reads every letter only of a group or a run.
+    With `is_page_section`, the query has less time, and reads every letter only of a group or a run.
     """
-    seconds = conf().section_timeout_seconds if is_brief else conf().page_timeout_seconds / 2
-    if is_brief and not (filters.group or filters.fingerprint or filters.run):
+    seconds = conf().section_timeout_seconds if is_page_section else conf().page_timeout_seconds / 2
+    if is_page_section and not (filters.group or filters.fingerprint or filters.run):
         seconds = 0
-    counts, skipped = _query(filters, _COUNT_BY_TYPE, [MAX_TYPES + 1], now=now, seconds=seconds)
+    counts, caveats = _query(filters, _COUNT_BY_TYPE, [MAX_TYPES + 1], now=now, seconds=seconds)
     if len(counts) > MAX_TYPES:
-        skipped.append(_("Only %(limit)s types of subject are shown.") % {"limit": MAX_TYPES})
-    return counts[:MAX_TYPES], skipped
+        caveats.append(_("Only %(limit)s types of subject are shown.") % {"limit": MAX_TYPES})
+    return counts[:MAX_TYPES], caveats
 
 
 def get_page(filters: AffectedFilter, *, now: datetime) -> tuple[CursorPage[SubjectRow], list[str]]:
     """Return a page of subjects, most open letters first, and why subjects may be missing."""
-    matches, skipped = _list(filters, filters.size + 1, now)
+    matches, caveats = _list(filters, filters.size + 1, now)
     last = matches[filters.size - 1] if len(matches) > filters.size else None
     cursor = CountCursor(count=last[0], id=last[1]) if last else None
     total = matches[0][-1] if matches else 0
-    return CursorPage(rows=_build_rows(matches[: filters.size]), next=cursor, total=total), skipped
+    return CursorPage(rows=_build_rows(matches[: filters.size]), next=cursor, total=total), caveats
 
 
 def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tuple[Iterator[str], bool]:
@@ -100,7 +100,7 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
         raise ValidationError(_("An export starts with the first subject. Remove “after”."), code="unexpected_cursor")
     with translation.override(None):
         description = mask_text(filters.describe())
-        matches, skipped = _list(filters, MAX_EXPORTED, now)
+        matches, caveats = _list(filters, MAX_EXPORTED, now)
     total = matches[0][-1] if matches else 0
     log.record(actor=actor, action="export", after={"format": "csv", "filter": description, "subjects": len(matches)})
     export = stream_export(
@@ -111,9 +111,9 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
         started_at=now,
         total=total,
         limit=MAX_EXPORTED,
-        skipped={"letters": " ".join(skipped)} if skipped else {},
+        skipped={"letters": " ".join(caveats)} if caveats else {},
     )
-    return export, total == len(matches) and not skipped
+    return export, total == len(matches) and not caveats
 
 
 def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
@@ -135,14 +135,16 @@ def _query(
     """Run `sql` over all matching letters or, if that takes more than `seconds`, over the newest `SAMPLE_SIZE`."""
     in_run = Q(pk__in=RecoveryItem.objects.filter(run=filters.run).values("dead_letter_id")) if filters.run else Q()
     # A letter that was given up as a duplicate has had its call made by another letter.
-    is_counted = ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None) if filters.still else Value(True)
-    skipped = [str(omission.label) for omission in listing.find_omissions(filters, now)]
+    affects_subjects = (
+        ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None) if filters.unrecovered else Value(True)
+    )
+    caveats = [str(omission.label) for omission in listing.find_omissions(filters, now)]
     if scan.list_unseen(load_rules().version, 1):
-        skipped.append(_("The subject rules have not been applied to every letter yet."))
+        caveats.append(_("The subject rules have not been applied to every letter yet."))
 
     def fetch(limit: int | None) -> tuple[list[Any], list[str]]:
         querysets, is_truncated = listing.select_newest(filters, in_run, limit, now=now)
-        columns = ("pk", "recovery_status", "dead_lettered_at", is_counted)
+        columns = ("pk", "recovery_status", "dead_lettered_at", affects_subjects)
         first, *others = (letters.order_by().values_list(*columns) for letters in querysets)
         try:
             selection, selection_params = first.union(*others, all=True).query.sql_with_params()
@@ -150,7 +152,7 @@ def _query(
             return [], []
         rows = fetch_all(_WITH_LETTERS.format(selection) + sql, [*selection_params, *params])
         truncation = _("Only the newest %(limit)s letters were checked.") % {"limit": f"{SAMPLE_SIZE:,}"}
-        return rows, [truncation, *skipped] if is_truncated else skipped
+        return rows, [truncation, *caveats] if is_truncated else caveats
 
     if seconds:
         try:

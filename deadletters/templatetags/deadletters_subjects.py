@@ -23,6 +23,6 @@ def type_noun(subject_type: str, count: int) -> str:
 
 
 @register.filter
-def type_value(subject_type: str) -> str:
+def type_parameter(subject_type: str) -> str:
     """Return the `subject_type` parameter for a type, or "" if no filter selects it or it contains a secret."""
     return subject_type if subject_type == mask_text(subject_type).strip()[:MAX_NAME] else ""

@@ -112,11 +112,13 @@ def affected_list(request: HttpRequest) -> HttpResponse:
     now = timezone.now()
     context: dict[str, Any] = {"filters": filters, "now": now}
     if wants_fragment(request):
-        context["counts"] = load_section("affected", lambda: affected.count_by_type(filters, now=now, is_brief=True))
+        context["counts"] = load_section(
+            "affected", lambda: affected.count_by_type(filters, now=now, is_page_section=True)
+        )
         return render(request, "deadletters/subjects/_affected_counts.html", context)
     if not (filters.subject_type or filters.after):
         context["counts"] = Section(name="affected", value=affected.count_by_type(filters, now=now))
-    context["page"], context["skipped"] = affected.get_page(filters, now=now)
+    context["page"], context["caveats"] = affected.get_page(filters, now=now)
     return render(request, "deadletters/subjects/affected.html", {**context, "objects": get_filter_objects(filters)})
 
 

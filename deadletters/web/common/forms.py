@@ -75,7 +75,7 @@ class NoteCheckingForm(ActionForm):
     def set_notes(self, notes: Sequence[Note] | None) -> None:
         self.initial["latest_note"] = max((note.pk for note in notes or ()), default=0)
 
-    def check_notes(self) -> bool:
+    def is_valid_without_new_notes(self) -> bool:
         """Validate the form, add a conflict if a note is newer than the page, and return True if there is no error."""
         self.is_valid()
         seen, latest = self.cleaned_data.get("latest_note"), self.initial["latest_note"]

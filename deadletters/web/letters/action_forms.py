@@ -114,7 +114,7 @@ class SendingForm(LetterActionForm, NoteCheckingForm):
         self.set_notes(self.notes)
 
     def is_valid_and_current(self) -> bool:
-        self.check_notes()
+        self.is_valid_without_new_notes()  # Adds its conflict to the errors, which are checked next.
         return super().is_valid_and_current()
 
 

@@ -121,7 +121,7 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         if not errors and "latest_note" in request.POST:
             form = NoteCheckingForm(request.POST)
             form.set_notes([other for other in get_related_notes([letter.pk]) if other != note])
-            context["added_note"] = note if form.check_notes() else None
+            context["added_note"] = note if form.is_valid_without_new_notes() else None
         return render(request, "deadletters/components/notes.html", context, status=status)
     if errors:
         return render_letter(request, letter, status=status, **errors)

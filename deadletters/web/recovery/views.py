@@ -135,7 +135,7 @@ def start(request: HttpRequest, run_id: UUID) -> HttpResponse:
         return _render_state_conflict(request, run)
     form = StartForm(request.POST, letter_count=runs.count_waiting(run_id), sources=run.sources or ())
     form.set_notes(load_notes(run))
-    if form.check_notes():
+    if form.is_valid_without_new_notes():
         try:
             services.start(
                 user=request.user,
