@@ -293,7 +293,7 @@ LOGGING = {
     "filters": {
         "no_ticks": {
             "()": "django.utils.log.CallbackFilter",
-            "callback": lambda record: LOG_LEVEL == "DEBUG" or "Sending due task" not in record.getMessage(),
+            "callback": lambda record: LOG_LEVEL == "DEBUG" or not record.getMessage().endswith(" (queues.tick)"),
         },
     },
     "handlers": {

@@ -49,3 +49,10 @@ def test_stand_alone_product_masks_the_records_of_other_libraries():
 
     assert SECRET not in text
     assert text.count(MASK) == 2
+
+
+@pytest.mark.parametrize(("task", "is_logged"), [("queues.tick", False), ("deadletters.recover_due", True)])
+def test_stand_alone_beat_logs_every_task_except_the_tick(task, is_logged):
+    record = logging.makeLogRecord({"msg": "Scheduler: Sending due task %s (%s)", "args": ("entry", task)})
+
+    assert bool(logging.getLogger("celery.beat").filter(record)) is is_logged
