@@ -119,10 +119,16 @@ def test_other_messages_are_not_shown_as_tasks(memory, lead):
 
 @pytest.mark.parametrize(
     ("fields", "is_folded"),
-    [({}, True), ({"body": b"\x80\x04"}, False), ({"headers": {}, "parameters": ""}, False)],
-    ids=["task", "unreadable task", "other message"],
+    [
+        ({}, True),
+        ({"body": b"\x80\x04"}, False),
+        ({"body": b"[[" + b"[" * 3000 + b"]" * 3000 + b"], {}, {}]"}, False),
+        (FORMATS["pickle"], False),
+        ({"headers": {}, "parameters": ""}, False),
+    ],
+    ids=["task", "unreadable task", "partly hidden task", "decoded task", "other message"],
 )
-def test_payload_is_folded_only_if_the_call_shows_its_arguments(memory, lead, fields, is_folded):
+def test_payload_is_folded_only_if_it_has_no_notice_and_the_call_shows_its_arguments(memory, lead, fields, is_folded):
     page = lead.get(get_url("letter_detail", add(memory, **fields)))
 
     assert bool(select(page, "#payload > :is(pre, [data-hidden])")) is not is_folded
