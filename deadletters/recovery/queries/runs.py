@@ -240,8 +240,9 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     differently = items.filter(state=ItemState.FAILED_DIFFERENTLY).exclude(reason="refused")[:ERROR_SAMPLE_SIZE]
     sample = again.union(differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
     states = {letter_id: state for letter_id, state, _ in sample}
-    letters = listing.get_summaries(states).values()
-    errors = sorted((states[letter.pk], letter.error_line) for letter in letters if letter.error_line is not None)
+    lines: dict[UUID, str | None] = dict.fromkeys(states, translation.gettext("Deleted letter"))
+    lines |= {pk: letter.error_line for pk, letter in listing.get_summaries(states).items()}
+    errors = sorted((states[pk], line) for pk, line in lines.items() if line is not None)
     return [(state, line, count) for (state, line), count in Counter(errors).most_common(MAX_ERRORS)]
 
 

@@ -89,6 +89,13 @@ def test_failures_are_counted_by_masked_error(page):
     ]
 
 
+def test_failures_of_deleted_letters_are_counted(page):
+    run = create_started(AGAIN, AGAIN, state=RunState.FINISHED)
+    DeadLetter.objects.all().delete()
+
+    assert get_text(page.get(run.get_absolute_url()), "#reasons li b") == "2"
+
+
 def test_finished_run_leads_with_the_letters_that_were_not_recovered(page):
     run = create_started(ItemState.RECOVERED, ItemState.SKIPPED, AGAIN, state=RunState.FINISHED)
     run.items.filter(state=ItemState.SKIPPED).update(reason="held")
