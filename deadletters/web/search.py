@@ -1,5 +1,7 @@
 """The search box in the header, which combines the searches of the subject list and the letter list."""
 
+from dataclasses import replace
+
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
@@ -13,6 +15,7 @@ from deadletters.core.exceptions import error_message
 from deadletters.filters import LetterFilter, SubjectFilter
 from deadletters.filters.fields import MAX_TEXT
 from deadletters.letters.queries import listing
+from deadletters.reports import affected
 from deadletters.subjects import listing as subject_listing
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
@@ -50,5 +53,6 @@ def search(request: HttpRequest) -> HttpResponse:
         return redirect(get_list_url(filters))
     if not rows and [row.id for row in subjects.rows] == [text]:
         return redirect(reverse("deadletters:subject_detail", query={"type": subjects.rows[0].type, "id": text}))
+    subjects = replace(subjects, rows=affected.add_latest_letters(subjects.rows))
     context = {"site_query": filters.q, "subjects": subjects, "page": letters, "rows": rows, "now": now}
     return render(request, "deadletters/search.html", context)

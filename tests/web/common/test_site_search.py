@@ -50,6 +50,16 @@ def test_text_with_several_meanings_shows_them_all(page):
     assert all(select(response, f"#letters a[href*='{letter.pk}']") for letter in letters)
 
 
+def test_subjects_show_their_latest_error_and_its_age(page):
+    create_letter(subjects=[("order", "1042")])
+    latest = create_letter(subjects=[("order", "1042")])
+
+    response = find(page, "104")
+
+    assert get_links(response, "#subjects .latest-error a") == [latest.get_absolute_url()]
+    assert select(response, "#subjects .latest-error time")
+
+
 def test_a_guess_at_a_secret_is_not_confirmed(page):
     secret = f"amqp://shop:{uuid4().hex}@broker"
     create_letter(subjects=[("url", secret)], error=f"OSError: {secret}")
