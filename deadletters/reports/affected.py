@@ -8,10 +8,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
 from django.core.exceptions import EmptyResultSet, ValidationError
 from django.db import DatabaseError
-from django.db.models import Q, Value
+from django.db.models import BooleanField, Exists, ExpressionWrapper, OuterRef, Q, Value
 from django.utils import translation
 from django.utils.translation import gettext as _
 
@@ -22,7 +23,7 @@ from deadletters.core.digests import get_sort_salt
 from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters import STATUSES, AffectedFilter, CountCursor, CursorPage
 from deadletters.letters.queries import listing
-from deadletters.models import DeadLetterSubject, RecoveryItem, RecoveryStatus
+from deadletters.models import DeadLetter, DeadLetterSubject, ItemState, LetterSearchEntry, RecoveryItem, RecoveryStatus
 from deadletters.reports.export_formats import ExportFormat, format_time, stream_export
 from deadletters.reports.export_queries import PAGE_SIZE
 from deadletters.subjects import scan
@@ -48,7 +49,7 @@ _LIST = f"""
 SELECT * FROM (
        SELECT count(*) FILTER (WHERE l.status = {RecoveryStatus.PENDING}) AS n,
               md5(%s || s.subject_key)::uuid AS sort_key, s.subject_key, array_agg(l.status),
-              (array_agg(l.id ORDER BY l.failed_at DESC, l.id DESC))[1], count(*) OVER ()
+              (array_agg(l.id ORDER BY l.affects_subjects DESC, l.failed_at DESC, l.id DESC))[1], count(*) OVER ()
          FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id
         WHERE %s = '' OR s.type = %s GROUP BY s.subject_key HAVING bool_or(l.affects_subjects)) subjects
  WHERE %s::uuid IS NULL OR (-n, sort_key) > (-%s::bigint, %s::uuid)
@@ -133,13 +134,14 @@ def _query(
     filters: AffectedFilter, sql: str, params: Sequence[Any], *, now: datetime, seconds: float
 ) -> tuple[list[Any], list[str]]:
     """Run `sql` over all matching letters or, if that takes more than `seconds`, over the newest `SAMPLE_SIZE`."""
-    in_run = Q(pk__in=RecoveryItem.objects.filter(run=filters.run).values("dead_letter_id")) if filters.run else Q()
+    items = RecoveryItem.objects.filter(run=UUID(filters.run)) if filters.run else RecoveryItem.objects.none()
+    in_run = Q(pk__in=items.values("dead_letter_id")) if filters.run else Q()
     # A letter that was given up as a duplicate has had its call made by another letter.
-    affects_subjects = (
-        ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None) if filters.unrecovered else Value(True)
-    )
+    is_unrecovered = ~Q(recovery_status=RecoveryStatus.RECOVERED) & Q(duplicate_of=None)
+    affects_subjects = ExpressionWrapper(is_unrecovered if filters.unrecovered else Value(True), BooleanField())
     caveats = [str(omission.label) for omission in listing.find_omissions(filters, now)]
-    if scan.list_unseen(load_rules().version, 1):
+    version = load_rules().version
+    if scan.list_unseen(version, 1):
         caveats.append(_("The subject rules have not been applied to every letter yet."))
 
     def fetch(limit: int | None) -> tuple[list[Any], list[str]]:
@@ -151,8 +153,16 @@ def _query(
         except EmptyResultSet:  # The group does not exist.
             return [], []
         rows = fetch_all(_WITH_LETTERS.format(selection) + sql, [*selection_params, *params])
-        truncation = _("Only the newest %(limit)s letters were checked.") % {"limit": f"{SAMPLE_SIZE:,}"}
-        return rows, [truncation, *caveats] if is_truncated else caveats
+        if is_truncated:
+            return rows, [_("Only the newest %(limit)s letters were checked.") % {"limit": f"{limit:,}"}, *caveats]
+        gaps = []
+        failed = LetterSearchEntry.objects.filter(subjects_version=version + scan.FAILED).values("pk")
+        if failed.exists() and any(letters.filter(affects_subjects, pk__in=failed).exists() for letters in querysets):
+            gaps.append(_("A subject rule has failed on some letters."))
+        deleted = items.filter(~Exists(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"))))
+        if (deleted.exclude(state=ItemState.RECOVERED) if filters.unrecovered else deleted).exists():
+            gaps.append(_("Some letters of this run have been deleted."))
+        return rows, [*gaps, *caveats]
 
     if seconds:
         try:

@@ -13,12 +13,14 @@ from deadletters.models import (
     DeadLetter,
     FailureGroup,
     GroupFingerprint,
+    ItemState,
     OperatorAction,
     RecoveryStatus,
     RunState,
     SubjectRule,
 )
 from deadletters.reports import affected
+from deadletters.subjects import scan
 from deadletters.templatetags.deadletters_subjects import type_noun
 from queues.masking.text import MASK
 from tests.support.factories import NOON, create_letter, create_run
@@ -101,6 +103,37 @@ def test_ended_run_shows_who_is_still_affected(page):
     assert rows == [["customer joe", "1", "1", "2"], ["customer eve", "0", "0", "1"]]
 
 
+def test_subject_that_is_still_affected_shows_its_latest_unrecovered_error(page):
+    failed = create_letter(subjects=[("customer", "ann")], error="OSError: disk")
+    recovered = create_letter(subjects=[("customer", "ann")], error="KeyError: sku", status=RecoveryStatus.RECOVERED)
+    query = f"run={create_run([failed, recovered], state=RunState.FINISHED).pk}&unrecovered=yes"
+
+    (record,), _last, _is_complete = download(page, f"{URL}.csv?{query}")
+
+    assert record["latest_error"] == "OSError: disk"
+    assert get_links(page.get(f"{URL}?{query}"), ".latest-error a") == [failed.get_absolute_url()]
+
+
+@pytest.mark.parametrize(
+    ("state", "unrecovered"), [(ItemState.FAILED_AGAIN, "at least 1 order"), (ItemState.RECOVERED, "1 order")]
+)
+def test_run_with_a_deleted_letter_has_a_lower_bound(page, state, unrecovered):
+    deleted, kept = create_orders(2)
+    run = create_run([deleted, kept], states=[state, ItemState.FAILED_AGAIN], state=RunState.FINISHED)
+    deleted.delete()
+
+    sentences = [get_sentence(counts) for counts in load_counts(page, run.get_absolute_url())]
+
+    assert sentences == [f"Still affected: {unrecovered}", "Affected: at least 1 order"]
+    assert not download(page, f"{URL}.csv?run={run.pk}")[2]
+
+
+def test_subject_whose_latest_letter_has_no_error_is_listed(page):
+    letter = create_letter(subjects=[("order", "1")], error=None)
+
+    assert get_links(page.get(URL), ".latest-error a") == [letter.get_absolute_url()]
+
+
 def test_pages_contain_every_subject_once(page):
     create_letter(subjects=[("order", str(number)) for number in range(27)])
     create_letter(subjects=[("order", "5")], dead_lettered_at=NOON + timedelta(days=1))
@@ -151,6 +184,16 @@ def test_letters_that_wait_for_the_index_or_a_rule_make_the_result_incomplete(pa
 
     SubjectRule.objects.create(subject_type="customer", expression="payload.customer")
     assert get_sentence(page.get(URL, headers=HTMX)) == "Affected: at least 1 order"
+
+
+def test_failed_rule_makes_only_the_results_with_its_letter_incomplete(page):
+    create_letter(payload='{"order": 1}', message_type="good")
+    create_letter(payload='{"order": ' + "[" * 3000 + "]" * 3000 + "}", message_type="too deep")
+    SubjectRule.objects.create(subject_type="order", expression="body.order")
+    scan.continue_scan()
+
+    assert get_sentence(page.get(URL, headers=HTMX)) == "Affected: at least 1 order"
+    assert get_sentence(page.get(URL, {"type": "good"}, headers=HTMX)) == "Affected: 1 order"
 
 
 def test_secrets_are_masked_and_cannot_be_guessed(page):
