@@ -147,6 +147,10 @@ class Preview:
         sections = (self.breakdowns, self.errors, self.ages, self.stream_count, self.identical_calls, self.unsendable)
         return None in sections
 
+    @property
+    def may_have_refusals(self) -> bool:
+        return bool(self.scan_limit) or any(risk.key == "refused" for risk in self.risks)
+
 
 def build_preview(run_id: UUID) -> Preview:
     """Summarise a run's waiting letters. Changes nothing, and each section has its own timeout."""

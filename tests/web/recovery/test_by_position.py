@@ -92,6 +92,17 @@ def test_recovery_by_position_is_audited_and_applies_once(client, worker, operat
     assert claim(worker, operator)["headers"][PARAMETERS_HEADER] == "user, news"
 
 
+def test_run_without_a_refusal_does_not_offer_recovery_by_position(client, worker, operator):
+    worker.fail(**TASK)
+    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[DeadLetter.objects.get().pk])))
+    client.force_login(operator)
+
+    page = client.get(run.get_absolute_url())
+
+    assert select(page, "[name=accept_logged_errors]")
+    assert not select(page, "[name=by_position]")
+
+
 def test_run_sends_by_position_the_letters_with_the_signature_of_a_refusal(client, worker, operator):
     worker.fail(**TASK)
     refuse(worker, operator)
