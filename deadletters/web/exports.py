@@ -1,5 +1,6 @@
 """File downloads. The export services check permissions and record each download in the audit log."""
 
+from itertools import chain
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
@@ -67,7 +68,8 @@ def affected_subjects(request: HttpRequest) -> HttpResponseBase:
         export, is_complete = affected.export_subjects(filters=filters, user=request.user, now=now)
     except ValidationError as exc:
         return HttpResponse(error_message(exc), status=400, content_type=PLAIN_TEXT)
-    response = StreamingHttpResponse(stream_with_timeout(export), content_type=CONTENT_TYPES["csv"])
+    chunks = chain(["\ufeff"], export)  # Without a byte order mark, Excel does not read the file as UTF-8.
+    response = StreamingHttpResponse(stream_with_timeout(chunks), content_type=CONTENT_TYPES["csv"])
     return _as_attachment(response, f"subjects-{now:%Y%m%d-%H%M%S}{'' if is_complete else '-incomplete'}.csv")
 
 

@@ -45,13 +45,19 @@ def get_rows(response):
 def download(page, url=f"{URL}.csv"):
     """Return the rows of an export, its last line, and whether its name presents it as complete."""
     response = page.get(url)
-    *rows, last = csv.reader(io.StringIO(response.getvalue().decode(), newline=""))
+    *rows, last = csv.reader(io.StringIO(response.getvalue().decode("utf-8-sig"), newline=""))
     records = [dict(zip(rows[0], row, strict=True)) for row in rows[1:]]
     return records, last[0], "incomplete" not in response["Content-Disposition"]
 
 
 def create_orders(count):
     return [create_letter(subjects=[("order", str(number))]) for number in range(count)]
+
+
+def test_export_tells_a_spreadsheet_its_encoding(page):
+    create_letter(subjects=[("customer", "björk")])
+
+    assert page.get(f"{URL}.csv").getvalue().startswith("type,".encode("utf-8-sig"))
 
 
 def test_figures_of_a_merged_group_lead_to_its_subjects(page):
