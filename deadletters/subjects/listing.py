@@ -96,6 +96,8 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
     if filters.names_secret:
         return CursorPage(rows=[])
     exact = _find_exact(filters)
+    if filters.q.startswith("#"):
+        exact += _find_exact(replace(filters, q=filters.q[1:]))
     if (split := _split_search(filters)) != filters:
         filters = split
         exact += _find_exact(filters)

@@ -307,6 +307,13 @@ def test_search_term_can_start_with_a_type(page, term):
     assert find(page, q=term) == [("order", "1042")]
 
 
+def test_search_finds_an_id_with_or_without_a_number_sign(page):
+    create_letter(subjects=[("order", "1042"), ("ticket", "#1042")])
+    rollup.roll_up()
+
+    assert find(page, q="#1042") == [("ticket", "#1042"), ("order", "1042")]
+
+
 def test_search_finds_an_id_that_starts_with_a_type(page):
     create_letter(subjects=[("order", "order:1042")])
     rollup.roll_up()
