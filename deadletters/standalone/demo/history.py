@@ -320,7 +320,7 @@ def _describe_task(
         destination=app.conf.task_default_queue,
         imported_from="worker@shop",
         failure=failure,
-        reason=FailureReason.MAX_ATTEMPTS_EXCEEDED,
+        reason=SourceReason.TASK_RAISED,
         attempts=1,
         failed_at=failed_at,
         build=_get_build(now - failed_at),
