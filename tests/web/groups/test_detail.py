@@ -93,8 +93,8 @@ def test_affected_values_come_from_the_newest_letters(page, group, monkeypatch):
 
     response = page.get(group.get_absolute_url())
 
-    assert [get_text(value) for value in select(response, "#affected dd")] == ["build-2 2", "2"]
-    assert "2" in get_text(response, "#affected [data-sample]")
+    assert [get_text(value) for value in select(response, "#breakdown dd")] == ["build-2 2", "2"]
+    assert "2" in get_text(response, "#breakdown [data-sample]")
 
 
 def test_past_recoveries_cover_runs_and_single_letters(page, group):
