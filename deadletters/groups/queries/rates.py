@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from django.db.models import Case, Count, Min, Q, Sum, When
+from django.db.models import Case, Count, F, Min, Q, Sum, When
 from django.db.models.functions import Coalesce
 
 from deadletters.connectors import task_counts
@@ -23,6 +23,7 @@ class TaskRate:
     Attributes:
         task: Not masked.
         failures: The calls that failed with any error, not only the group's.
+        incident_calls: The `calls` from the hour in which the group first appeared, like `incident_failures`.
         later_successes: A lower bound for the successes after the group's last failure.
         is_partial: Calls may be missing. The source had workers that report no counts or too many task names, or the
             group has more letters than there are `failures`.
@@ -33,17 +34,21 @@ class TaskRate:
     since: datetime
     calls: int
     failures: int
+    incident_calls: int
+    incident_failures: int
     logged_errors: int
     later_successes: int
     is_partial: bool
 
     @property
     def percent(self) -> str:
-        """The failure rate. Only none is "0", and only all is "100"."""
-        value = 100 * self.failures / self.calls
-        if 0 < value < 0.01:
-            return "<0.01"
-        return ">99.9" if 99.9 < value < 100 else f"{round(value, 2 if value < 1 else 1):g}"
+        return _format_percent(self.failures, self.calls)
+
+    @property
+    def incident_percent(self) -> str | None:
+        """The rate since the group first appeared, or None unless `percent` is diluted by earlier calls."""
+        is_diluted = self.incident_failures and self.incident_calls < self.calls
+        return _format_percent(self.incident_failures, self.incident_calls) if is_diluted else None
 
 
 @dataclass(frozen=True)
@@ -83,14 +88,18 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         When(began_at__gt=failed_at, then="succeeded"),
         When(failure_reported_at__gte=failed_at, then="succeeded_since_failure"),
     )
+    calls = F("succeeded") + F("failed") + F("logged_error")
+    in_incident = Q(hour__gt=(row.first_seen_at or start) - timedelta(hours=1))
     totals: Any = (
         counts.filter(task__in={key[1] for key in keys})
         .alias(began_at=Coalesce("started_at", "hour"))
         .values("source", "task")
         .annotate(
             since=Min("began_at"),
-            calls=Sum("succeeded") + Sum("failed") + Sum("logged_error"),
+            calls=Sum(calls),
             failures=Sum("failed"),
+            incident_calls=Sum(calls, filter=in_incident, default=0),
+            incident_failures=Sum("failed", filter=in_incident, default=0),
             logged_errors=Sum("logged_error"),
             later_successes=Sum(later, default=0),
             is_partial=Q(source__in=uncounted) | Q(source__in=capped),
@@ -107,3 +116,11 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
                 known = max(known, sum(failures for hour, failures in trend if hour >= rate.since))
             shown.append(replace(rate, is_partial=rate.is_partial or rate.failures < known))
     return GroupRates(shown, len(last_seen) - len(shown))
+
+
+def _format_percent(failures: int, calls: int) -> str:
+    """Return a rate without its sign. Only none is "0", and only all is "100"."""
+    value = 100 * failures / calls
+    if 0 < value < 0.01:
+        return "<0.01"
+    return ">99.9" if 99.9 < value < 100 else f"{round(value, 2 if value < 1 else 1):g}"

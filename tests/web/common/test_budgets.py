@@ -9,7 +9,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
-from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint
+from deadletters.models import DeadLetter, DeadLetterSubject, FailureGroup, GroupFingerprint, GroupState
 from tests.support.access_table import ACCESS_RULES
 from tests.support.factories import create_user
 from tests.support.seeding import seed_letters
@@ -21,6 +21,8 @@ MAX_QUERIES = 35
 MAX_BYTES = 60_000
 QUERY_OVERRIDES = {"run_detail": 45, "run_preview": 45}
 """Pages that include a recovery preview."""
+LINKED_TASK_QUERIES = 3
+"""The page of a fixed group also looks for linked tasks that the new build will not recover."""
 PAGES = [name for name, rule in ACCESS_RULES.items() if rule.kind == "page" and "get" in rule.methods]
 
 
@@ -48,18 +50,22 @@ def test_every_page_is_within_budget(seeded_client):
 
 
 def test_detail_pages_are_within_budget_for_varied_errors(seeded_client):
-    groups = [reverse("deadletters:group_detail", args=[group.pk]) for group in FailureGroup.objects.all()[:15]]
-    samples = FailureGroup.objects.exclude(sample_letter_id=None).values_list("sample_letter_id", flat=True)[:15]
-    letters = [reverse("deadletters:letter_detail", args=[letter]) for letter in samples]
+    groups = FailureGroup.objects.exclude(sample_letter_id=None).order_by("title", "location", "message_type")
+    budgets = {}
+    for group in [*groups.filter(state=GroupState.FIXED)[:3], *groups.exclude(state=GroupState.FIXED)[:12]]:
+        extra = LINKED_TASK_QUERIES if group.state == GroupState.FIXED else 0
+        budgets[group.get_absolute_url()] = MAX_QUERIES + extra
+        budgets[reverse("deadletters:letter_detail", args=[group.sample_letter_id])] = MAX_QUERIES
 
-    costs = {url: measure(seeded_client, url) for url in [*groups, *letters]}
+    costs = {url: measure(seeded_client, url) for url in budgets}
 
     assert len(costs) == 30
-    assert {url: cost for url, cost in costs.items() if cost[0] > MAX_QUERIES} == {}
+    assert {url: cost for url, cost in costs.items() if cost[0] > budgets[url]} == {}
 
 
 def test_pages_of_one_source_are_within_budget(seeded_client):
-    urls = [get_url("overview"), get_url("group_list"), FailureGroup.objects.latest("letters").get_absolute_url()]
+    group = FailureGroup.objects.exclude(state=GroupState.FIXED).latest("letters")
+    urls = [get_url("overview"), get_url("group_list"), group.get_absolute_url()]
 
     costs = {url: measure(seeded_client, f"{url}?source=inbox") for url in urls}
 

@@ -65,6 +65,16 @@ def test_rate_is_not_rounded_to_none_or_all(page, failed, succeeded, percent):
     assert read(page, "rate") == [percent]
 
 
+def test_new_error_also_has_a_rate_without_the_calls_before_it(page):
+    fail(minutes=120)
+    report(RemoteWorker(), 120, failed=1, succeeded=1)
+    report(RemoteWorker(), 30, failed=1, succeeded=7)
+    assert (read(page, "rate"), read(page, "incident")) == (["20"], [])
+
+    report(RemoteWorker(), 300, succeeded=990)
+    assert (read(page, "rate"), read(page, "incident")) == (["0.2"], ["20"])
+
+
 def test_late_heartbeat_adds_no_successes_after_the_failure(page):
     fail(minutes=0)
     report(RemoteWorker(), 0, failed=1, succeeded=10)
