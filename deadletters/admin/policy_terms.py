@@ -29,9 +29,9 @@ _OBSTACLES = {
     Decision.UNSUPPORTED: "no destination",
     Decision.REFUSED: "a recovery that was refused",
     Decision.GROUP_HELD: "a held group",
-    Decision.MUTED: "a mute, until that ends",
+    Decision.MUTED: "a mute that has not ended",
     Decision.AWAITS_BUILD: "a mute or a fix that waits for a build",
-    Decision.EXHAUSTED: "no recoveries left, which a person has released or reopened",
+    Decision.EXHAUSTED: "no recoveries left since their release or reopening",
 }
 """Why an automatic policy leaves an open letter as it is."""
 
@@ -89,7 +89,7 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     covered = [pk for pk in old if pk in new and new[pk].policy_id == policy.pk]
     if missed := len(ids) - len(covered):
         yield (
-            f"It may not apply to {missed:,} of the group's newest {len(ids):,} letters, which have another source,"
+            f"It might not apply to {missed:,} of the group's newest {len(ids):,} letters, which have another source,"
             " type or reason, a masked name, or a more specific policy."
         )
     newest = new[ids[0]].decision if ids[0] in covered else None
@@ -118,7 +118,7 @@ def _describe_action(policy: RecoveryPolicy, ending: str) -> str:
     if policy.waits_for_canary:
         return (
             f"tries {letters} one at a time until the error clears, then recovers them {times}, and {ending} those that"
-            f" still fail, but holds them if the error lasts for {format_duration(conf().wait_seconds)}"
+            f" still fail. If the error lasts for {format_duration(conf().wait_seconds)}, it holds them all"
         )
     cooldown = format_duration(min(policy.cooldown_seconds, 86_400))  # The limit in `deadletters_evaluate_policy`.
     start = f"within about {cooldown} of the failure"

@@ -45,17 +45,17 @@ def search(request: HttpRequest) -> HttpResponse:
     # An imported message's ID is stored as a hash unless it is a UUID with hyphens. A masked ID must not be confirmed.
     if (source_id := get_source_id(text)) != filters.exact_id and mask_text(text) == text:
         by_id = [*by_id, *listing.get_page(LetterFilter(q=str(source_id), size=MAX_ROWS), now=now).rows]
-    if filters.exact_id and not by_id:
+    if is_unknown_id := bool(filters.exact_id and not by_id):
         filters = LetterFilter(q=filters.q[1:])  # The list reads a whole UUID as an ID, and a part of it as text.
         letters = listing.get_page(LetterFilter(q=filters.q, size=MAX_ROWS), now=now)
     rows = list({row.letter.pk: row for row in (*by_id, *letters.rows)}.values())
 
     if not subjects.rows and by_id and len(rows) == 1:
         return redirect(rows[0].letter)
-    if not (subjects.rows or by_id) and rows:
+    if not (subjects.rows or by_id or is_unknown_id) and rows:
         return redirect(get_list_url(filters))
-    if not rows and [row.id for row in subjects.rows] == [text]:
-        return redirect(reverse("deadletters:subject_detail", query={"type": subjects.rows[0].type, "id": text}))
+    if not rows and len(subjects.rows) == 1 and (subject := subjects.rows[0]).id in (text, text.removeprefix("#")):
+        return redirect(reverse("deadletters:subject_detail", query={"type": subject.type, "id": subject.id}))
     subjects = replace(subjects, rows=affected.add_latest_letters(subjects.rows))
     context = {"site_query": text[:MAX_TEXT], "subjects": subjects, "page": letters, "rows": rows, "now": now}
     return render(request, "deadletters/search.html", context | {"all_letters_url": get_list_url(filters)})

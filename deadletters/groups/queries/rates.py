@@ -14,6 +14,8 @@ from deadletters.models import DeadLetter, SourceWorker, TaskCount
 from queues.core.sources import PERSPECTIVES
 
 MAX_TASKS = 5
+REPORT_DELAY = timedelta(minutes=1)
+"""Counts arrive with heartbeats, up to this long after their letters."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,7 +91,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         When(failure_reported_at__gte=failed_at, then="succeeded_since_failure"),
     )
     calls = F("succeeded") + F("failed") + F("logged_error")
-    in_incident = Q(hour__gt=(row.first_seen_at or start) - timedelta(hours=1))
+    in_incident = Q(hour__gt=(row.first_seen_at or start) - REPORT_DELAY - timedelta(hours=1))
     totals: Any = (
         counts.filter(task__in={key[1] for key in keys})
         .alias(began_at=Coalesce("started_at", "hour"))
@@ -106,14 +108,15 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         )
     )
     rates = {(values["source"], values["task"]): TaskRate(**values) for values in totals}
-    shown = []
+    shown, reported_until = [], now - REPORT_DELAY
     for key in keys:
         # Counts without a failure that is known to be in their period are behind, or come from other workers.
         if (rate := rates.get(key)) and rate.calls and (rate.failures or last_seen[key] < rate.since):
-            known = sum(at >= rate.since and (source, task) == key for at, source, task in sample)
+            known = sum(rate.since <= at < reported_until and (source, task) == key for at, source, task in sample)
             if len(last_seen) == 1:  # The group's trend is then the task's, and reaches beyond the sample.
                 trend = zip(hours, reversed(row.hours), strict=False)
-                known = max(known, sum(failures for hour, failures in trend if hour >= rate.since))
+                last_hour = reported_until - timedelta(hours=1)
+                known = max(known, sum(failures for hour, failures in trend if rate.since <= hour <= last_hour))
             shown.append(replace(rate, is_partial=rate.is_partial or rate.failures < known))
     return GroupRates(shown, len(last_seen) - len(shown))
 

@@ -24,7 +24,7 @@ def find(client, text):
 def test_order_number_opens_the_order_even_if_it_was_recovered(page):
     create_letter(subjects=[("order", "1042")], status=RecoveryStatus.RECOVERED)
 
-    assert find(page, " 1042 ").url == "/subject/?type=order&id=1042"
+    assert find(page, " 1042 ").url == find(page, "#1042").url == "/subject/?type=order&id=1042"
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def test_pasted_error_is_searched_as_text(page):
 @pytest.mark.parametrize("text", [str(uuid4()), uuid4().hex], ids=["hyphens", "hex"])
 def test_uuid_that_is_no_id_is_searched_as_text(page, text):
     letters = [create_letter(error=f"LookupError: no cart {text}") for _ in range(MAX_ROWS + 1)]
-    assert str(letters[0].pk) in page.get(find(page, text).url).text
+    assert str(letters[-1].pk) in find(page, text).text
 
     create_letter(subjects=[("cart", text)])
     (url,) = get_links(find(page, text), "#letters .card-head a")

@@ -123,7 +123,7 @@ def test_rate_is_incomplete_if_the_limit_on_names_dropped_counts(page):
     assert select(get_page(page), "[data-partial]")
 
 
-@pytest.mark.parametrize(("minutes", "sample_size"), [(299, recent.SAMPLE_SIZE), (30, 1)])
+@pytest.mark.parametrize(("minutes", "sample_size"), [(299, recent.SAMPLE_SIZE), (90, 1)])
 def test_rate_is_incomplete_while_it_has_fewer_failures_than_letters(page, monkeypatch, minutes, sample_size):
     monkeypatch.setattr(recent, "SAMPLE_SIZE", sample_size)
     for age in (400, minutes, minutes):
@@ -133,6 +133,14 @@ def test_rate_is_incomplete_while_it_has_fewer_failures_than_letters(page, monke
 
     report(RemoteWorker(), 300, failed=1)
     assert not select(get_page(page), "[data-partial]")
+
+
+def test_letters_that_are_ahead_of_the_next_heartbeat_do_not_make_a_rate_incomplete(page):
+    fail()
+    report(RemoteWorker(), 300, failed=1, succeeded=9)
+    fail(minutes=0)
+
+    assert (read(page, "rate"), read(page, "partial")) == (["10"], [])
 
 
 def test_each_task_and_source_has_its_own_masked_rate(page):

@@ -109,6 +109,15 @@ def test_ended_run_shows_who_is_still_affected(page):
     assert rows == [["customer joe", "1", "1", "2"], ["customer eve", "0", "0", "1"]]
 
 
+def test_letters_without_subjects_are_no_all_clear(page):
+    run = create_run([create_letter()], states=[ItemState.FAILED_AGAIN], state=RunState.FINISHED)
+
+    unrecovered, everyone = map(get_sentence, load_counts(page, run.get_absolute_url()))
+
+    assert "names a subject" in unrecovered
+    assert "unknown" in everyone
+
+
 def test_subject_that_is_still_affected_shows_its_latest_unrecovered_error(page):
     failed = create_letter(subjects=[("customer", "ann")], error="OSError: disk")
     recovered = create_letter(subjects=[("customer", "ann")], error="KeyError: sku", status=RecoveryStatus.RECOVERED)
