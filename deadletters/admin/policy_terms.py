@@ -31,7 +31,7 @@ _OBSTACLES = {
     Decision.GROUP_HELD: "a held group",
     Decision.MUTED: "a mute that has not ended",
     Decision.AWAITS_BUILD: "a mute or a fix that waits for a build",
-    Decision.EXHAUSTED: "no recoveries left since their release or reopening",
+    Decision.EXHAUSTED: "no recoveries left and a manual release or reopening",
 }
 """Why an automatic policy leaves an open letter as it is."""
 
@@ -118,7 +118,7 @@ def _describe_action(policy: RecoveryPolicy, ending: str) -> str:
     if policy.waits_for_canary:
         return (
             f"tries {letters} one at a time until the error clears, then recovers them {times}, and {ending} those that"
-            f" still fail. If the error lasts for {format_duration(conf().wait_seconds)}, it holds them all"
+            f" still fail. It holds each letter that has waited for {format_duration(conf().wait_seconds)}"
         )
     cooldown = format_duration(min(policy.cooldown_seconds, 86_400))  # The limit in `deadletters_evaluate_policy`.
     start = f"within about {cooldown} of the failure"

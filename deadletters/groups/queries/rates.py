@@ -91,7 +91,9 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
         When(failure_reported_at__gte=failed_at, then="succeeded_since_failure"),
     )
     calls = F("succeeded") + F("failed") + F("logged_error")
-    in_incident = Q(hour__gt=(row.first_seen_at or start) - REPORT_DELAY - timedelta(hours=1))
+    first_failed_at = row.first_seen_at or start
+    # A heartbeat's counts belong to the hour in which they began, which can be the hour before the first failure.
+    in_incident = Q(hour__gt=first_failed_at - timedelta(hours=1)) | Q(failure_reported_at__gte=first_failed_at)
     totals: Any = (
         counts.filter(task__in={key[1] for key in keys})
         .alias(began_at=Coalesce("started_at", "hour"))
@@ -115,8 +117,8 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
             known = sum(rate.since <= at < reported_until and (source, task) == key for at, source, task in sample)
             if len(last_seen) == 1:  # The group's trend is then the task's, and reaches beyond the sample.
                 trend = zip(hours, reversed(row.hours), strict=False)
-                last_hour = reported_until - timedelta(hours=1)
-                known = max(known, sum(failures for hour, failures in trend if rate.since <= hour <= last_hour))
+                unreported = sum(at >= reported_until for at, _source, _task in sample)
+                known = max(known, sum(failures for hour, failures in trend if hour >= rate.since) - unreported)
             shown.append(replace(rate, is_partial=rate.is_partial or rate.failures < known))
     return GroupRates(shown, len(last_seen) - len(shown))
 

@@ -11,7 +11,7 @@ from deadletters.connectors.task_counts import add_counts
 from deadletters.groups import refingerprint
 from deadletters.groups.queries import recent
 from deadletters.groups.queries.rates import MAX_TASKS
-from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint
+from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint, TaskCount
 from tests.support.factories import create_letter
 from tests.support.html import get_text, select
 from tests.support.protocol import RemoteWorker, failure
@@ -133,6 +133,25 @@ def test_rate_is_incomplete_while_it_has_fewer_failures_than_letters(page, monke
 
     report(RemoteWorker(), 300, failed=1)
     assert not select(get_page(page), "[data-partial]")
+
+
+def test_letters_of_the_current_hour_make_a_rate_incomplete_beyond_the_sample(page, monkeypatch, time_machine):
+    monkeypatch.setattr(recent, "SAMPLE_SIZE", 1)
+    report(RemoteWorker(), 300, failed=2, succeeded=9)
+    time_machine.move_to(timezone.now().replace(minute=50))
+    for _ in range(3):
+        fail(minutes=5)
+
+    assert select(get_page(page), "[data-partial]")
+
+
+def test_error_that_begins_on_the_hour_has_a_rate_without_the_hour_before(page, time_machine):
+    report(RemoteWorker(), 300, succeeded=990)
+    report(RemoteWorker(), 240, failed=5, succeeded=5)
+    time_machine.move_to(TaskCount.objects.latest("hour").hour + timedelta(seconds=20), tick=False)
+    fail(minutes=0)
+
+    assert (read(page, "rate"), read(page, "incident")) == (["0.5"], ["50"])
 
 
 def test_letters_that_are_ahead_of_the_next_heartbeat_do_not_make_a_rate_incomplete(page):
