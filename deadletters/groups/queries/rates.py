@@ -93,7 +93,9 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     calls = F("succeeded") + F("failed") + F("logged_error")
     first_failed_at = row.first_seen_at or start
     # A heartbeat's counts belong to the hour in which they began, which can be the hour before the first failure.
-    in_incident = Q(hour__gt=first_failed_at - timedelta(hours=1)) | Q(failure_reported_at__gte=first_failed_at)
+    hour_before = first_failed_at - timedelta(hours=1)
+    is_carried_over = Q(hour__gt=hour_before - REPORT_DELAY, failure_reported_at__gte=first_failed_at)
+    in_incident = Q(hour__gt=hour_before) | is_carried_over
     totals: Any = (
         counts.filter(task__in={key[1] for key in keys})
         .alias(began_at=Coalesce("started_at", "hour"))

@@ -154,6 +154,14 @@ def test_error_that_begins_on_the_hour_has_a_rate_without_the_hour_before(page, 
     assert (read(page, "rate"), read(page, "incident")) == (["0.5"], ["50"])
 
 
+def test_late_report_of_an_old_failure_is_no_part_of_a_new_error(page):
+    fail(minutes=30)
+    report(RemoteWorker(), 30, failed=5, succeeded=5)
+    report(RemoteWorker(), 300, failed=1, succeeded=989)
+
+    assert (read(page, "rate"), read(page, "incident")) == (["0.6"], ["50"])
+
+
 def test_letters_that_are_ahead_of_the_next_heartbeat_do_not_make_a_rate_incomplete(page):
     fail()
     report(RemoteWorker(), 300, failed=1, succeeded=9)

@@ -114,7 +114,7 @@ def test_letters_without_subjects_are_no_all_clear(page):
 
     unrecovered, everyone = map(get_sentence, load_counts(page, run.get_absolute_url()))
 
-    assert "that these letters name" in unrecovered
+    assert "names a subject" in unrecovered
     assert "unknown" in everyone
 
 
