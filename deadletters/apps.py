@@ -32,7 +32,7 @@ class DeadLettersConfig(AppConfig):
 
 
 def _open_celery_connector(app: Celery) -> Any:
-    from deadletters.connectors.celery import CeleryConnector, LocalDashboard
+    from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
     from deadletters.connectors.registry import get_connectors
 
     connector = next((each for each in get_connectors().values() if isinstance(each, CeleryConnector)), None)

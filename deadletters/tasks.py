@@ -9,7 +9,8 @@ from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
 from deadletters.alerts.services import check_rules
-from deadletters.connectors import Connector, running, task_counts, workers
+from deadletters.connectors import Connector
+from deadletters.connectors.celery import running, task_counts, workers
 from deadletters.connectors.importing import importer
 from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors

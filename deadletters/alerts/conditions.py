@@ -25,8 +25,8 @@ from django.db.models import (
 from django.urls import reverse
 
 from deadletters.conf import conf
+from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.errors.fingerprints import VERSION
 from deadletters.groups.queries import group_types, sources
 from deadletters.groups.queries.group_types import GroupType

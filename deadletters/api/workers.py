@@ -37,10 +37,10 @@ from deadletters.api import bodies
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
 from deadletters.conf import conf
+from deadletters.connectors.celery.task_counts import COUNT_FIELDS
+from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
 from deadletters.connectors.remote import batches, claims, tokens
-from deadletters.connectors.task_counts import COUNT_FIELDS
-from deadletters.connectors.task_queues import describe_check
 from deadletters.core.requests import check_body
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf as queues_conf

@@ -20,7 +20,7 @@ from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import Exact
 
 from deadletters.common.text import escape_controls, make_storable
-from deadletters.connectors.calls import add_missing_digests
+from deadletters.connectors.celery.calls import add_missing_digests
 from deadletters.errors.error_lines import get_error_line, mask_error_line, mask_other_error_lines
 from deadletters.letters import descriptions
 from deadletters.letters.tasks import describe_task

@@ -13,7 +13,7 @@ from uuid_utils.compat import uuid7
 
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.tokens import format_token
-from deadletters.connectors import task_counts
+from deadletters.connectors.celery import task_counts
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.core import wakeups

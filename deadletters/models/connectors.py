@@ -103,7 +103,7 @@ class TaskDelivery(models.Model):
         key: A hash of the source and the record ID.
         record: While the task runs, the JSON of the failure record that is imported if its worker dies. Not masked.
         worker_id, url: The worker that runs it, and the URL at which that worker reached the dashboard.
-        missed_checks, checked_at: See `connectors/running.py`.
+        missed_checks, checked_at: See `connectors/celery/running.py`.
         state: The Celery state in which the delivery has ended, or "".
         source_id, started_at, dead_letter_id: The task's ID, the start and the letter of a delivery that was lost.
     """

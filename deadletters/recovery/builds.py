@@ -20,8 +20,8 @@ from django.db.models import BooleanField, F, Func, Q
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor, record
+from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.core.exceptions import error_message
 from deadletters.core.schedule import is_recovery_enabled
 from deadletters.filters.selection import BuildRetry

@@ -10,9 +10,9 @@ from typing import Any
 from django.db.models import Max, Q, Sum
 from django.db.models.functions import Now
 
-from deadletters.connectors.heartbeats import MAX_PATTERNS
-from deadletters.connectors.task_counts import MAX_TASKS, RETENTION
-from deadletters.connectors.workers import MAX_LISTED
+from deadletters.connectors.celery.heartbeats import MAX_PATTERNS
+from deadletters.connectors.celery.task_counts import MAX_TASKS, RETENTION
+from deadletters.connectors.celery.workers import MAX_LISTED
 from deadletters.models import SourceWorker, TaskCount
 from deadletters.models.sources import IS_LIVE
 from queues.masking.text import mask_text

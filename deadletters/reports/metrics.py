@@ -12,8 +12,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from deadletters.connectors import Connector
+from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState

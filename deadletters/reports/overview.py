@@ -11,8 +11,8 @@ from typing import Any
 
 from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 
+from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
-from deadletters.connectors.workers import has_workers, summarize_workers
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, group_rows, listing, lookup, sources, trends
 from deadletters.groups.queries.mutes import IsFullyMuted

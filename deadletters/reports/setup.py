@@ -9,8 +9,8 @@ from django.db.models.functions import Coalesce, Left
 from deadletters.alerts.channels import DELIVERED, DESTINATION_PREFIX
 from deadletters.audit.log import has_recorded
 from deadletters.conf import conf
+from deadletters.connectors.celery.workers import has_workers
 from deadletters.connectors.registry import get_connectors
-from deadletters.connectors.workers import has_workers
 from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, SourceWorker
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import TYPE_PREFIX

@@ -14,11 +14,11 @@ from django.utils.translation import ngettext
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors import Connector
+from deadletters.connectors.celery.workers import WorkerSummary, has_workers, list_workers, summarize_workers
 from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.connectors.workers import WorkerSummary, has_workers, list_workers, summarize_workers
 from deadletters.core.sections import Section, load_section
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, RecoveryStatus, SourceToken, SourceWorker

@@ -46,7 +46,7 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Returns the names of a letter's linked tasks that no policy would recover, had they failed as the letter did. The
--- name '*' could be any task, so no type may have a manual policy. See connectors/task_messages.py. Takes no locks.
+-- name '*' could be any task, so no type may have a manual policy. See connectors/celery/task_messages.py. Takes no locks.
 CREATE FUNCTION deadletters_get_manual_links(p_letter uuid, p_policies jsonb DEFAULT NULL) RETURNS text[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN

@@ -25,7 +25,7 @@ CREATE FUNCTION deadletters_hash_edit(p_letter uuid) RETURNS bytea LANGUAGE sql 
      WHERE edit.message_id <> original.message_id
 $$;
 
--- Returns the value that letters share if they would make the same call at p_destination. See connectors/calls.py.
+-- Returns the value that letters share if they would make the same call at p_destination. See connectors/celery/calls.py.
 -- It is NULL unless the letter is a task of Celery or django.tasks, and for a letter of a stream, which has its own order.
 CREATE FUNCTION deadletters_get_call_id(p_letter wh_dead_letters, p_destination text) RETURNS uuid
 LANGUAGE sql STABLE AS $$

@@ -6,9 +6,9 @@ import pytest
 from playwright.sync_api import expect
 
 from deadletters.connectors import ConnectorError
+from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.remote.tokens import authenticate
-from deadletters.connectors.task_counts import add_counts
 from tests.support.browser import find_accessibility_problems, find_overflow, sign_in
 from tests.support.connectors import configure_memory_connector, create_worker
 

@@ -10,8 +10,8 @@ from django.db.models.functions import Now
 from django.test import override_settings
 
 from deadletters.connectors import destinations
+from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.remote import claims
-from deadletters.connectors.task_counts import add_counts
 from deadletters.letters.services import retention
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, TaskCount, TaskDelivery
 from deadletters.recovery import duplicates

@@ -9,7 +9,7 @@ from django.db.models import F
 from django.test import Client
 from django.urls import reverse
 
-from deadletters.connectors import running
+from deadletters.connectors.celery import running
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import DeadLetter, RemoteSource, SourceWorker, TaskDelivery
 from queues.models import OutboxMessage

@@ -19,9 +19,9 @@ from deadletters.audit import log
 from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
 from deadletters.connectors.base import Batch, ImportedMessage
+from deadletters.connectors.celery.task_counts import count_deaths
 from deadletters.connectors.importing.matching import NAMESPACE, get_source_id
 from deadletters.connectors.importing.warnings import SUCCESS_WARNING, add_warning, remove_warning
-from deadletters.connectors.task_counts import count_deaths
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, MessageSuccess, RecoveryOutcome, RecoveryStatus, TaskDelivery
 from queues.db import fetch_all

@@ -30,10 +30,10 @@ from deadletters.client.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER, ge
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
-from deadletters.connectors.broker_tasks import decompress, identify_task
+from deadletters.connectors.celery.broker_tasks import decompress, identify_task
+from deadletters.connectors.celery.task_messages import TaskMessage, read_task
 from deadletters.connectors.importing.sightings import Side, Sighting, Sightings
 from deadletters.connectors.receipts import IssuedToken
-from deadletters.connectors.task_messages import TaskMessage, read_task
 from deadletters.models import RecoveryStatus
 from queues.core.messages import MAX_NAME_LENGTH, as_uuid
 from queues.db import fetch_all, uuid_array

@@ -20,7 +20,7 @@ from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.base import Connector, ImportedMessage
-from deadletters.connectors.calls import compute_digest
+from deadletters.connectors.celery.calls import compute_digest
 from deadletters.connectors.importing.matching import (
     MAX_TYPE_LENGTH,
     NAMESPACE,

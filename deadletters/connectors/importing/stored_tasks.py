@@ -7,8 +7,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from deadletters.common import typed_json
 from deadletters.common.text import excerpt
+from deadletters.connectors.celery.task_messages import read_task
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
-from deadletters.connectors.task_messages import read_task
 
 BATCH_ROWS = 50
 

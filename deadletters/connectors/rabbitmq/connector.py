@@ -42,8 +42,8 @@ from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channe
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.base import Route
-from deadletters.connectors.broker_tasks import get_task_id, identify_task
 from deadletters.connectors.brokers import BrokerConnector, Destinations
+from deadletters.connectors.celery.broker_tasks import get_task_id, identify_task
 from deadletters.connectors.rabbitmq import wire
 from deadletters.connectors.rabbitmq.headers import (
     Diagnosis,

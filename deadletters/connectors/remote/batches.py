@@ -8,12 +8,12 @@ from typing import Any
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
 from deadletters.connectors.base import ImportedMessage, Receipt, Refusal
+from deadletters.connectors.celery.running import save_running
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import build_batch, parse_record, parse_running
 from deadletters.connectors.importing.storage import try_lock_source
 from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.connectors.running import save_running
 from deadletters.core.timeouts import statement_timeout
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable

@@ -19,7 +19,7 @@ from django.db.models.functions import Coalesce, Now, Substr
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure
 from deadletters.common.text import excerpt, is_storable_text
 from deadletters.common.tokens import format_token
-from deadletters.connectors.heartbeats import save_heartbeat
+from deadletters.connectors.celery.heartbeats import save_heartbeat
 from deadletters.connectors.importing.records import read_fields, read_uuid
 from deadletters.connectors.receipts import find_tokens
 from deadletters.connectors.transport import find_token_secrets, load_letters

@@ -1,7 +1,7 @@
 """The connector of a source that was added on the Sources page."""
 
 from deadletters.connectors.base import SourceKind
-from deadletters.connectors.task_queues import WorkerConnector
+from deadletters.connectors.celery.task_queues import WorkerConnector
 
 
 class RemoteConnector(WorkerConnector):

@@ -8,7 +8,7 @@ from typing import Any
 from django.db.models import Case, Count, F, Min, Q, Sum, When
 from django.db.models.functions import Coalesce
 
-from deadletters.connectors import task_counts
+from deadletters.connectors.celery import task_counts
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.models import DeadLetter, SourceWorker, TaskCount
 from queues.core.sources import PERSPECTIVES

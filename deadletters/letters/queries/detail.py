@@ -15,7 +15,8 @@ from django.db.models.functions import Left
 
 from deadletters.client.messages import EXPECTED_KEY
 from deadletters.common.stack_traces import MAX_TEXT_LENGTH
-from deadletters.connectors import destinations, task_queues
+from deadletters.connectors import destinations
+from deadletters.connectors.celery import task_queues
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries.versions import get_versions

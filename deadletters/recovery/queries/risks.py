@@ -14,10 +14,10 @@ from uuid import UUID
 
 from deadletters.client.messages import EXPECTED_KEY, UNKNOWN_TASK
 from deadletters.connectors import ConnectorError
+from deadletters.connectors.celery.task_messages import MAX_LINKED_TASKS
+from deadletters.connectors.celery.task_queues import FAILED_ROUTE_SQL, load_routes
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.connectors.task_messages import MAX_LINKED_TASKS
-from deadletters.connectors.task_queues import FAILED_ROUTE_SQL, load_routes
 from deadletters.models import RecoveryRun, RecoveryStatus, SourceWorker
 from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import (

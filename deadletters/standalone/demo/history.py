@@ -26,9 +26,9 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.warnings import WORKER_DIED_WARNING
 from deadletters.connectors.base import Batch, ImportedMessage
+from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.registry import get_connectors
-from deadletters.connectors.task_counts import add_counts
 from deadletters.errors.fingerprints import compute_fingerprint
 from deadletters.filters.letters import LetterFilter
 from deadletters.filters.selection import Matching

@@ -6,7 +6,7 @@ from base64 import b64encode
 import pytest
 from django.core.exceptions import ValidationError
 
-from deadletters.connectors import celery
+from deadletters.connectors.celery import connector as celery
 from deadletters.letters.services import edit
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryRun
 from deadletters.models.run_reasons import ItemReason

@@ -8,7 +8,7 @@ from celery import Celery
 
 from deadletters.connectors import TOKEN_HEADER
 from deadletters.connectors.registry import get_connector
-from deadletters.connectors.sqs import NO_ROOM_WARNING
+from deadletters.connectors.sqs.connector import NO_ROOM_WARNING
 from deadletters.models import ConnectorState, RecoveryStatus
 from queues.testing import drain
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain

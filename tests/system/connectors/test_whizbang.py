@@ -9,7 +9,7 @@ from psycopg.types.json import Jsonb
 
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
-from deadletters.connectors.whizbang import BATCH_SIZE
+from deadletters.connectors.whizbang.connector import BATCH_SIZE
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
 from tests.support.connectors import import_from_source, recover_and_drain
 

@@ -5,7 +5,7 @@ import lzma
 import kombu.compression
 import pytest
 
-from deadletters.connectors import broker_tasks
+from deadletters.connectors.celery import broker_tasks
 
 BODY = b"[[42], {}, {}]"
 

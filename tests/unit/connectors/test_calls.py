@@ -5,8 +5,8 @@ from uuid import uuid4
 import pytest
 from celery import Celery, chord, group
 
-from deadletters.connectors.calls import compute_digest
-from deadletters.connectors.task_messages import read_task
+from deadletters.connectors.celery.calls import compute_digest
+from deadletters.connectors.celery.task_messages import read_task
 
 WORKFLOWS = {
     "countdown": (lambda task: task().set(countdown=5, expires=60), True),

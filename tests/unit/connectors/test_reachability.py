@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from deadletters.connectors import running
+from deadletters.connectors.celery import running
 
 REFUSAL = b"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Bearer\r\n\r\n"
 

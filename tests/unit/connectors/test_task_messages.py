@@ -8,7 +8,7 @@ import pytest
 from celery import chain, chord, group, signature
 from celery.canvas import xstarmap
 
-from deadletters.connectors.task_messages import MAX_LINKED_TASKS, read_task
+from deadletters.connectors.celery.task_messages import MAX_LINKED_TASKS, read_task
 
 HEADERS = {"task": "refund", "id": "1"}
 CALL = {"args": [7], "kwargs": {}}

@@ -8,7 +8,7 @@ from celery.exceptions import MaxRetriesExceededError, Reject, Retry
 from urllib3.exceptions import MaxRetryError
 
 from deadletters.common.failures.failure import attribution
-from deadletters.connectors.aws_errors import read_failure
+from deadletters.connectors.sqs.aws_errors import read_failure
 from deadletters.errors.error_lines import mask_error_line, mask_other_error_lines
 from tests.support.error_texts import HANDLER_FRAME, format_error, format_exception, get_fingerprint, get_hash
 

@@ -14,8 +14,8 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
-from deadletters.connectors import running
-from deadletters.connectors.celery import CeleryConnector, LocalDashboard
+from deadletters.connectors.celery import running
+from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
 from deadletters.connectors.importing.warnings import SUCCESS_WARNING
 from deadletters.connectors.remote.services import remove_source
 from deadletters.erasure.services import erase_subject
@@ -264,7 +264,9 @@ def test_another_source_can_neither_end_a_task_nor_speak_for_its_worker(worker):
 
 @pytest.mark.parametrize(("name", "count"), [("celery.backend_cleanup", 0), ("billing.charge", 1)])
 def test_worker_of_our_own_queues_sends_heartbeats_if_it_reports_a_task(monkeypatch, tmp_path, name, count):
-    monkeypatch.setattr("deadletters.connectors.celery._use_database", nullcontext)  # It closes the connection.
+    monkeypatch.setattr(
+        "deadletters.connectors.celery.connector._use_database", nullcontext
+    )  # It closes the connection.
     app = Celery(set_as_current=False)
     app.amqp.queues.select(["inbox"])
     dashboard = LocalDashboard(CeleryConnector("celery", spool_dir=tmp_path), app)

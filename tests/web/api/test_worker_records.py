@@ -12,8 +12,8 @@ from django.core.exceptions import ValidationError
 from django.db import OperationalError
 
 from deadletters.api.workers import MAX_UPLOADS
-from deadletters.connectors import heartbeats
 from deadletters.connectors.base import Batch
+from deadletters.connectors.celery import heartbeats
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.warnings import COPY_WARNING, SUCCESS_WARNING
 from deadletters.connectors.remote import batches, tokens

@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 import pytest
 from django.utils import timezone
 
-from deadletters.connectors import task_counts
-from deadletters.connectors.task_counts import add_counts
+from deadletters.connectors.celery import task_counts
+from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.groups import refingerprint
 from deadletters.groups.queries import recent
 from deadletters.groups.queries.rates import MAX_TASKS

@@ -16,13 +16,13 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.alerts.conditions import find_silent_connectors
-from deadletters.connectors.celery import LocalDashboard
+from deadletters.connectors.celery.connector import LocalDashboard
+from deadletters.connectors.celery.workers import MAX_LISTED
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector, load_all_connectors
 from deadletters.connectors.remote import services
 from deadletters.connectors.remote.tokens import authenticate
-from deadletters.connectors.workers import MAX_LISTED
 from deadletters.letters.services import recover
 from deadletters.models import (
     AlertRule,
@@ -300,7 +300,9 @@ def test_source_without_a_valid_token_needs_attention(client, lea, token):
 def test_celery_connector_is_up_to_date_only_if_a_worker_captures(
     client, lea, settings, tmp_path, monkeypatch, queues, has_tasks, expected
 ):
-    monkeypatch.setattr("deadletters.connectors.celery._use_database", nullcontext)  # It closes the connection.
+    monkeypatch.setattr(
+        "deadletters.connectors.celery.connector._use_database", nullcontext
+    )  # It closes the connection.
     config = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": {"spool_dir": tmp_path}}
     settings.DEADLETTERS = {"CONNECTORS": {"celery": config}}
     app = Celery(set_as_current=False, task_default_queue="inbox")

@@ -9,8 +9,8 @@ from django.db.models import F
 
 from deadletters import tasks
 from deadletters.client.counts import TaskCounter
+from deadletters.connectors.celery.task_counts import COUNT_FIELDS, MAX_TASKS, RESERVED_TASKS, add_counts
 from deadletters.connectors.remote.services import remove_source
-from deadletters.connectors.task_counts import COUNT_FIELDS, MAX_TASKS, RESERVED_TASKS, add_counts
 from deadletters.models import TaskCount
 from deadletters.reports.logged_errors import MAX_LISTED_TASKS
 from tests.support.api import APIClient

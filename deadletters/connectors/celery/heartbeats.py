@@ -12,10 +12,10 @@ from django.db.models.functions import Now
 
 from deadletters.client.routes import MAX_ROUTES
 from deadletters.common.text import escape_controls, excerpt
+from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.rows import MAX_BUILD_LENGTH
-from deadletters.connectors.task_counts import add_counts
 from deadletters.models import SourceWorker
 from deadletters.models.sources import IS_LIVE, WORKER_TIMEOUT
 from queues.masking.text import mask_and_truncate, mask_tokens

@@ -14,7 +14,7 @@ from django.db import transaction
 
 from deadletters.client.messages import ARGUMENT_HEADERS, CELERY_FORMAT
 from deadletters.common import typed_json
-from deadletters.connectors.task_messages import TaskMessage, read_task
+from deadletters.connectors.celery.task_messages import TaskMessage, read_task
 from deadletters.models import DeadLetter
 from deadletters.payloads.celery_tasks import PROTOCOL_HEADERS
 

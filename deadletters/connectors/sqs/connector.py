@@ -16,10 +16,10 @@ from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
-from deadletters.connectors.aws_errors import read_failure
 from deadletters.connectors.base import Route
-from deadletters.connectors.broker_tasks import close_envelope, get_task_id, open_envelope
 from deadletters.connectors.brokers import BrokerConnector, Destinations
+from deadletters.connectors.celery.broker_tasks import close_envelope, get_task_id, open_envelope
+from deadletters.connectors.sqs.aws_errors import read_failure
 from deadletters.errors.fingerprints import CUSTOM_KEY
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed

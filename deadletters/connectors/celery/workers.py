@@ -10,7 +10,7 @@ from django.db.models import Count, Exists, F, Max, Min, OuterRef, Q, Sum, Windo
 from django.db.models.functions import Now, RowNumber
 
 from deadletters.connectors.base import Connector
-from deadletters.connectors.task_queues import WorkerConnector
+from deadletters.connectors.celery.task_queues import WorkerConnector
 from deadletters.models import SourceWorker
 from deadletters.models.sources import IS_LIVE
 

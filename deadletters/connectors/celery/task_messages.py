@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from deadletters.client.messages import JSON_TYPE, MSGPACK_TYPE, ORIGINAL_PROPERTY, UNKNOWN_TASK
 from deadletters.common.json_view import OMITTED
 from deadletters.common.text import excerpt
-from deadletters.connectors.broker_tasks import OPAQUE_TYPES, decompress
+from deadletters.connectors.celery.broker_tasks import OPAQUE_TYPES, decompress
 from deadletters.payloads import decoders
 from queues.core.exceptions import PayloadUnreadable
 

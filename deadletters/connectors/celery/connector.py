@@ -25,11 +25,11 @@ from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Statu
 from deadletters.client.spool import Record, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors import Batch, ConnectorError, Redelivery, SourceKind
-from deadletters.connectors.heartbeats import save_heartbeat
+from deadletters.connectors.celery.heartbeats import save_heartbeat
+from deadletters.connectors.celery.running import save_running
+from deadletters.connectors.celery.task_queues import WorkerConnector, describe_check
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
-from deadletters.connectors.running import save_running
-from deadletters.connectors.task_queues import WorkerConnector, describe_check
 from queues.conf import conf
 from queues.core.outcomes import Terminal
 from queues.db import use_unpooled_connection
