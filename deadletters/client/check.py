@@ -17,12 +17,12 @@ from celery.app.routes import Router
 from kombu.entity import Queue
 
 from deadletters.client import check_task
-from deadletters.client.api import TokenRefused
-from deadletters.client.brokers import connect_for_recovery, describe_broker
 from deadletters.client.connecting import open_connection
-from deadletters.client.remote import BROKER_TIMEOUT_SECONDS, RemoteDashboard
-from deadletters.client.reporter import DashboardBusy, DashboardError
-from deadletters.client.spool import Spool
+from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker
+from deadletters.client.sending.api import TokenRefused
+from deadletters.client.sending.remote import BROKER_TIMEOUT_SECONDS, RemoteDashboard
+from deadletters.client.sending.reporter import DashboardBusy, DashboardError
+from deadletters.client.storage.spool import Spool
 from deadletters.common.publisher import disconnect, open_channel
 from deadletters.common.text import escape_controls
 

@@ -8,11 +8,11 @@ from typing import Any
 
 from celery import Celery, signals
 
-from deadletters.client.capture import Capture, Options
-from deadletters.client.directories import SpoolLocation
-from deadletters.client.reporter import Dashboard
+from deadletters.client.sending.reporter import Dashboard
+from deadletters.client.storage.capture import Capture, Options
+from deadletters.client.storage.directories import SpoolLocation
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 Connection = tuple[Capture, Dashboard]
 
@@ -43,7 +43,7 @@ def connect(
         build: The version of the application, such as a commit. Defaults to DEADLETTERS_BUILD.
         spool_dir: A local directory that outlives the worker. Defaults to DEADLETTERS_SPOOL_DIR, or a temporary one.
         ca_file: The authorities to trust, in PEM format. Defaults to DEADLETTERS_CA_FILE, or those of the system.
-        **options: Those of `deadletters.client.capture.Options`, such as `exclude`.
+        **options: Those of `deadletters.client.storage.capture.Options`, such as `exclude`.
 
     Raises:
         TypeError: `app` is not a Celery app, or an option is unknown.
@@ -59,7 +59,7 @@ def connect(
         if not values["URL"] and not values["TOKEN"]:
             signals.worker_ready.connect(_warn_about_missing_settings)  # Logging has not been set up yet.
             return None
-        from deadletters.client import api, remote
+        from deadletters.client.sending import api, remote
 
         client = api.API(values["URL"], values["TOKEN"], values["CA_FILE"] or None)
         location = SpoolLocation(app, values["SPOOL_DIR"], client.url, client.token)
@@ -84,7 +84,7 @@ def open_connection(app: Celery) -> Connection | None:
 
 def _on_worker_init(sender: Any, **_: Any) -> None:
     if connection := open_connection(sender.app):
-        from deadletters.client import worker  # Importing it connects signal receivers.
+        from deadletters.client.hooks import worker  # Importing it connects signal receivers.
 
         worker.install(sender, *connection)
 

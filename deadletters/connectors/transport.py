@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, NamedTuple
 from uuid import UUID
 
-from deadletters.client.messages import CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
+from deadletters.client.messaging.messages import CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
 from deadletters.common import typed_json
 from deadletters.common.tokens import parse_token
 from deadletters.connectors import Redelivery

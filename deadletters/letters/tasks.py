@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
-from deadletters.client.messages import WORKFLOW_SENT_HEADER, is_task
+from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER, is_task
 from deadletters.common.calls import read_arguments
 from deadletters.common.text import escape_controls
 from deadletters.payloads.letters import MaskedLetter

@@ -10,7 +10,7 @@ from django.db.models.functions import Collate, Left, Now
 from django.urls import reverse
 from django.utils.translation import gettext, gettext_lazy
 
-from deadletters.client.messages import CELERY_FORMAT
+from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.models.connectors import TaskDelivery
 from deadletters.models.sources import RemoteSource
 from queues.db import fetch_value

@@ -19,7 +19,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connection, transaction
 from django.utils.module_loading import import_string
 
-from deadletters.client.messages import READABLE_TYPES
+from deadletters.client.messaging.messages import READABLE_TYPES
 from deadletters.common.introspect import class_name
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.conf import conf

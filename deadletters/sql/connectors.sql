@@ -27,7 +27,7 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Returns p_metadata with the header that makes recoveries skip the task's workflow, if p_other has it.
--- See client/workflows.py, and common/typed_json.py for $pairs.
+-- See client/messaging/workflows.py, and common/typed_json.py for $pairs.
 CREATE FUNCTION deadletters_merge_workflow_sent(p_metadata jsonb, p_other jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN task_id IS NULL OR p_metadata #> '{headers, $pairs}' @> jsonb_build_array(pair) THEN p_metadata
                 WHEN p_metadata -> 'headers' ? '$pairs' THEN jsonb_insert(p_metadata, '{headers, $pairs, -1}', pair, true)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-from deadletters.client.messages import ARGUMENT_HEADERS
+from deadletters.client.messaging.messages import ARGUMENT_HEADERS
 from deadletters.common.calls import get_parameters, read_arguments
 from deadletters.common.exceptions import CannotReplay
 from deadletters.common.json_view import OMITTED

@@ -14,8 +14,8 @@ from celery.app.task import Context
 from celery.exceptions import Retry, SoftTimeLimitExceeded, TimeLimitExceeded
 from kombu import compression, serialization
 
-from deadletters.client.binding import SignatureChanged, bind_call
-from deadletters.client.caught import CaughtError, CaughtErrors, current_errors
+from deadletters.client.hooks.caught import CaughtError, CaughtErrors, current_errors
+from deadletters.client.messaging.binding import SignatureChanged, bind_call
 from deadletters.client.replay.base import Replay, add_notes
 from deadletters.client.replay.exports import JSON, PICKLE_WARNING, USE_PAYLOAD, Export, get_object, may_be_pickle
 from deadletters.common import typed_json

@@ -7,7 +7,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
-from deadletters.client.messages import is_task
+from deadletters.client.messaging.messages import is_task
 from deadletters.payloads import compression
 
 MAX_DECOMPRESSED_BYTES = 64 * 1024 * 1024

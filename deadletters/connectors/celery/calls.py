@@ -12,7 +12,7 @@ from uuid import UUID
 
 from django.db import transaction
 
-from deadletters.client.messages import ARGUMENT_HEADERS, CELERY_FORMAT
+from deadletters.client.messaging.messages import ARGUMENT_HEADERS, CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.connectors.celery.task_messages import TaskMessage, read_task
 from deadletters.models import DeadLetter

@@ -16,13 +16,13 @@ from celery import Celery, current_app
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from kombu.entity import Queue
 
-from deadletters.client import recoveries
-from deadletters.client.brokers import connect_for_recovery, get_broker_addresses
-from deadletters.client.capture import Capture, Options
-from deadletters.client.directories import hash_values
-from deadletters.client.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
-from deadletters.client.reporter import HEARTBEAT_SECONDS, DashboardError, Status
-from deadletters.client.spool import Record, read_own_file, scan_records, wrap_damaged
+from deadletters.client.messaging.brokers import connect_for_recovery, get_broker_addresses
+from deadletters.client.messaging.messages import CELERY_FORMAT, ORIGINAL_PROPERTY
+from deadletters.client.sending import recoveries
+from deadletters.client.sending.reporter import HEARTBEAT_SECONDS, DashboardError, Status
+from deadletters.client.storage.capture import Capture, Options
+from deadletters.client.storage.directories import hash_values
+from deadletters.client.storage.spool import Record, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors import Batch, ConnectorError, Redelivery, SourceKind
 from deadletters.connectors.celery.heartbeats import save_heartbeat
@@ -45,7 +45,7 @@ class CeleryConnector(WorkerConnector):
     Args:
         name: The key in the CONNECTORS setting.
         spool_dir: A local directory that outlives the worker. Defaults to `spool-NAME` in JOURNAL_DIR.
-        **options: See `deadletters.client.capture.Options`.
+        **options: See `deadletters.client.storage.capture.Options`.
     """
 
     label = "Celery"
@@ -99,7 +99,7 @@ class CeleryConnector(WorkerConnector):
 
 
 class LocalDashboard:
-    """Writes a worker's heartbeats and records to the database. See `deadletters.client.reporter.Dashboard`."""
+    """Writes a worker's heartbeats and records to the database. See `deadletters.client.sending.reporter.Dashboard`."""
 
     gather_seconds = 0.5  # Each batch opens a connection, in which PostgreSQL plans its statements afresh.
 

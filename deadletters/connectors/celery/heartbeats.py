@@ -10,7 +10,7 @@ from django.db import transaction
 from django.db.models import Case, F, When
 from django.db.models.functions import Now
 
-from deadletters.client.routes import MAX_ROUTES
+from deadletters.client.messaging.routes import MAX_ROUTES
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH

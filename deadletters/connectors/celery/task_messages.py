@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from deadletters.client.messages import JSON_TYPE, MSGPACK_TYPE, ORIGINAL_PROPERTY, UNKNOWN_TASK
+from deadletters.client.messaging.messages import JSON_TYPE, MSGPACK_TYPE, ORIGINAL_PROPERTY, UNKNOWN_TASK
 from deadletters.common.json_view import OMITTED
 from deadletters.common.text import excerpt
 from deadletters.connectors.celery.broker_tasks import OPAQUE_TYPES, decompress

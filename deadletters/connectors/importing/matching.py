@@ -26,7 +26,7 @@ from uuid import UUID, uuid5
 
 from uuid_utils.compat import uuid7
 
-from deadletters.client.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER, get_sent_parameters
+from deadletters.client.messaging.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER, get_sent_parameters
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind

@@ -10,7 +10,7 @@ from uuid import uuid5
 
 from uuid_utils.compat import uuid7
 
-from deadletters.client.messages import PARAMETERS_HEADER, REASON_HEADER
+from deadletters.client.messaging.messages import PARAMETERS_HEADER, REASON_HEADER
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject

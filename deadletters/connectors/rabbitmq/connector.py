@@ -30,7 +30,7 @@ from amqp.exceptions import (
     ResourceLocked,
 )
 
-from deadletters.client.messages import (
+from deadletters.client.messaging.messages import (
     ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
     ROUTING_HEADER,

@@ -12,7 +12,7 @@ from functools import cache, partial
 from http import HTTPStatus
 from typing import Any
 
-from deadletters.client.messages import ARGUMENT_HEADERS, get_own_token, restart_task
+from deadletters.client.messaging.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery

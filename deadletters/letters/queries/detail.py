@@ -13,7 +13,7 @@ from django.db.models import Func, Q, TextField
 from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
-from deadletters.client.messages import EXPECTED_KEY
+from deadletters.client.messaging.messages import EXPECTED_KEY
 from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.connectors import destinations
 from deadletters.connectors.celery import task_queues

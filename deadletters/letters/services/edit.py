@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_letter
-from deadletters.client.messages import CELERY_FORMAT
+from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions

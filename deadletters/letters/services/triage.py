@@ -15,7 +15,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
-from deadletters.client.messages import SIGNATURE_CHANGED
+from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.utils.translation import gettext as _
 
-from deadletters.client.messages import SIGNATURE_CHANGED
+from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.models import Disposition, ItemState, RecoveryItem, RecoveryStatus
 from queues.db import fetch_all
 

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.client.messages import EXPECTED_KEY, UNKNOWN_TASK
+from deadletters.client.messaging.messages import EXPECTED_KEY, UNKNOWN_TASK
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery.task_messages import MAX_LINKED_TASKS
 from deadletters.connectors.celery.task_queues import FAILED_ROUTE_SQL, load_routes

@@ -18,9 +18,9 @@ from django.db import transaction
 from django.db.models.functions import Now, TruncHour
 
 from deadletters.audit.log import Actor, record_many
-from deadletters.client.brokers import describe_broker
-from deadletters.client.deliveries import WORKER_DIED
-from deadletters.client.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
+from deadletters.client.messaging.brokers import describe_broker
+from deadletters.client.messaging.messages import ARGUMENT_HEADERS, ORIGINAL_PROPERTY
+from deadletters.client.storage.deliveries import WORKER_DIED
 from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason

@@ -16,7 +16,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
-from deadletters.client.messages import SIGNATURE_CHANGED
+from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.core import dates
 from deadletters.core.digests import get_digest
 from deadletters.core.fields import ReasonField

@@ -14,8 +14,8 @@ from django.utils import timezone
 from django_celery_beat.models import IntervalSchedule, PeriodicTask
 from redis import Redis
 
-from deadletters.client.api import API
-from deadletters.client.reporter import DashboardError
+from deadletters.client.sending.api import API
+from deadletters.client.sending.reporter import DashboardError
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching

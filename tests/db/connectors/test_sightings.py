@@ -12,7 +12,7 @@ import pytest
 from django.db import connections
 from django.utils import timezone
 
-from deadletters.client.messages import restart_task
+from deadletters.client.messaging.messages import restart_task
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import Batch, SourceKind
 from deadletters.connectors.importing.importer import store_batch

@@ -18,8 +18,8 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
 from deadletters.checks import check_celery_spool
-from deadletters.client.attempts import Attempt, ObservedTrace
-from deadletters.client.brokers import describe_broker
+from deadletters.client.hooks.attempts import Attempt, ObservedTrace
+from deadletters.client.messaging.brokers import describe_broker
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import

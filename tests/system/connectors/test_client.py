@@ -19,12 +19,12 @@ from django.db.models import Sum
 from kombu import Queue
 
 from deadletters.client import connect
-from deadletters.client.api import API
-from deadletters.client.capture import Capture, Options
-from deadletters.client.deliveries import Deliveries
-from deadletters.client.directories import SpoolLocation
-from deadletters.client.remote import RemoteDashboard
-from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
+from deadletters.client.sending.api import API
+from deadletters.client.sending.remote import RemoteDashboard
+from deadletters.client.sending.reporter import DashboardBusy, DashboardError, Reporter
+from deadletters.client.storage.capture import Capture, Options
+from deadletters.client.storage.deliveries import Deliveries
+from deadletters.client.storage.directories import SpoolLocation
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.remote.tokens import issue_token
@@ -175,7 +175,9 @@ def proxy(live_server):
 @pytest.fixture
 def start(proxy, tmp_path, monkeypatch):
     """Return a function that starts a worker of the source "billing". They share a queue and a spool."""
-    monkeypatch.setattr("deadletters.client.spool.MIN_REFUSED_SECONDS", 3600)  # The tests offer records themselves.
+    monkeypatch.setattr(
+        "deadletters.client.storage.spool.MIN_REFUSED_SECONDS", 3600
+    )  # The tests offer records themselves.
     token, started = issue_token(RemoteSource.objects.create(name="billing")), []
     with current_app.connection_for_write() as connection:
         queue = Queue(f"billing-{uuid4().hex[:8]}", channel=connection.default_channel)
@@ -262,7 +264,7 @@ def test_a_worker_whose_token_is_rejected_takes_over_nothing(start):
 
 @pytest.mark.slow
 def test_a_lasting_rate_limit_is_reported_in_place_of_an_earlier_error(start, proxy, caplog, monkeypatch):
-    monkeypatch.setattr("deadletters.client.reporter.MAX_BUSY_SECONDS", 0)
+    monkeypatch.setattr("deadletters.client.sending.reporter.MAX_BUSY_SECONDS", 0)
     service = start()
     service.fail()
 

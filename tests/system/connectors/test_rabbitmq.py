@@ -13,7 +13,7 @@ from amqp import Message
 from django.db import OperationalError, connection
 from kombu import Connection, Producer
 
-from deadletters.client.messages import ROUTING_HEADER, get_own_token
+from deadletters.client.messaging.messages import ROUTING_HEADER, get_own_token
 from deadletters.connectors import TOKEN_HEADER, ConnectorError, destinations
 from deadletters.connectors.importing.importer import run_import, store_batch
 from deadletters.connectors.rabbitmq import connector as rabbitmq

@@ -18,7 +18,7 @@ from django.utils.functional import SimpleLazyObject
 from kombu.exceptions import DecodeError
 from kombu.serialization import loads
 
-from deadletters.client.capture import describe_decode_error
+from deadletters.client.storage.capture import describe_decode_error
 from deadletters.common.json_view import WORKER_LIMITS, ViewLimits, build_view
 from queues.masking.secrets.text import NAME_FIELDS, VALUE_FIELDS
 

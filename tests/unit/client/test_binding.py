@@ -6,7 +6,7 @@ from functools import wraps
 import pytest
 from celery import Celery, Task
 
-from deadletters.client.binding import SignatureChanged, bind_call, bind_workflow
+from deadletters.client.messaging.binding import SignatureChanged, bind_call, bind_workflow
 
 
 def create_task(signature, wrap=lambda function: function, **options):

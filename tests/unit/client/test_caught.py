@@ -12,10 +12,17 @@ from celery.app.trace import build_tracer
 from celery.exceptions import Ignore
 
 from deadletters.client import Subject, attributed, report_failure
-from deadletters.client.attempts import CAUGHT_WARNING, RESENT_WARNING, Attempt, ObservedTrace, Outcome, TraceResult
-from deadletters.client.capture import Options
 from deadletters.client.error_classes import name_classes
-from deadletters.client.messages import Recovery, restart_task
+from deadletters.client.hooks.attempts import (
+    CAUGHT_WARNING,
+    RESENT_WARNING,
+    Attempt,
+    ObservedTrace,
+    Outcome,
+    TraceResult,
+)
+from deadletters.client.messaging.messages import Recovery, restart_task
+from deadletters.client.storage.capture import Options
 from deadletters.common.log_records import RecordFactory
 from deadletters.errors.fingerprints import compute_fingerprint
 

@@ -15,11 +15,11 @@ import pytest
 from celery import Celery
 from kombu.message import Message
 
-from deadletters.client import journal
-from deadletters.client.capture import Capture, Options
-from deadletters.client.deliveries import MAX_REPORT_ATTEMPTS, Deliveries
-from deadletters.client.reporter import DashboardBusy, DashboardError, Reporter
-from deadletters.client.spool import create_record_id
+from deadletters.client.sending.reporter import DashboardBusy, DashboardError, Reporter
+from deadletters.client.storage import journal
+from deadletters.client.storage.capture import Capture, Options
+from deadletters.client.storage.deliveries import MAX_REPORT_ATTEMPTS, Deliveries
+from deadletters.client.storage.spool import create_record_id
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING
 
@@ -269,7 +269,7 @@ def test_request_that_the_pool_drops_is_erased(old):
 
 
 def test_lost_pool_processes_are_reported_once_they_repeat(old, monkeypatch):
-    monkeypatch.setattr("deadletters.client.deaths.MAX_DEATHS", 4)
+    monkeypatch.setattr("deadletters.client.storage.deaths.MAX_DEATHS", 4)
     counts = []
     for _ in range(5):
         old.count_lost_process(old.start(), None)

@@ -5,9 +5,9 @@ import time
 import pytest
 from celery import Celery
 
-from deadletters.client.capture import Capture, Options
-from deadletters.client.directories import SpoolLocation
-from deadletters.client.spool import Spool
+from deadletters.client.storage.capture import Capture, Options
+from deadletters.client.storage.directories import SpoolLocation
+from deadletters.client.storage.spool import Spool
 
 TOKEN, OTHER_TOKEN, SHIPPING_TOKEN = f"dls_billing_{'0' * 48}", f"dls_billing_{'1' * 48}", f"dls_shipping_{'2' * 48}"
 ADOPTED, REPORTED, IGNORED = (True, False), (False, True), (False, False)

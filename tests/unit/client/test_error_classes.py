@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from deadletters.client.attempts import Outcome
-from deadletters.client.capture import Capture, Options
+from deadletters.client.hooks.attempts import Outcome
+from deadletters.client.storage.capture import Capture, Options
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ import pytest
 from celery import Celery, Task
 from celery.exceptions import ChordError
 
-from deadletters.client.capture import _describe_parameters
+from deadletters.client.hooks.worker import _describe_error
 from deadletters.client.replay.command import is_same_failure
-from deadletters.client.worker import _describe_error
+from deadletters.client.storage.capture import _describe_parameters
 from deadletters.common.calls import get_parameters, name_arguments
 from queues.masking.documents import mask, mask_json
 

@@ -6,7 +6,7 @@ import pytest
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
-from deadletters.client.recoveries import find_own_routes
+from deadletters.client.sending.recoveries import find_own_routes
 from deadletters.common.exceptions import Unpublishable
 from deadletters.common.redelivery import Redelivery
 

@@ -4,7 +4,7 @@ import pytest
 from celery import Celery
 from kombu import Exchange, Queue
 
-from deadletters.client.routes import list_routes
+from deadletters.client.messaging.routes import list_routes
 
 
 def render():

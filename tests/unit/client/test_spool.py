@@ -7,7 +7,7 @@ from itertools import chain
 
 import pytest
 
-from deadletters.client.spool import BATCH_BYTES, BATCH_SIZE, Spool
+from deadletters.client.storage.spool import BATCH_BYTES, BATCH_SIZE, Spool
 
 
 def build_failure(number, size=100):
@@ -74,7 +74,7 @@ def test_batches_are_bounded_and_a_large_record_travels_alone(tmp_path):
 
 @pytest.mark.parametrize("count", [5, 6])
 def test_a_backlog_of_several_pages_is_read_in_order(tmp_path, monkeypatch, count):
-    monkeypatch.setattr("deadletters.client.spool.PAGE_SIZE", 3)
+    monkeypatch.setattr("deadletters.client.storage.spool.PAGE_SIZE", 3)
     spool = Spool(tmp_path, 2**30)
     for number in range(count):
         spool.add(build_failure(number))

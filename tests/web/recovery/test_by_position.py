@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from deadletters.client.messages import PARAMETERS_HEADER
+from deadletters.client.messaging.messages import PARAMETERS_HEADER
 from deadletters.common import typed_json
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.filters.selection import Letters

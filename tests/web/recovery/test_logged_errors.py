@@ -3,8 +3,8 @@
 import pytest
 from django.db.models.functions import Now
 
-from deadletters.client.attempts import RECOVERY_LOGGED_WARNING, RESENT_WARNING
-from deadletters.client.messages import WORKFLOW_SENT_HEADER
+from deadletters.client.hooks.attempts import RECOVERY_LOGGED_WARNING, RESENT_WARNING
+from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
 from deadletters.filters import LetterFilter

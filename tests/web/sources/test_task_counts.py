@@ -8,7 +8,7 @@ import pytest
 from django.db.models import F
 
 from deadletters import tasks
-from deadletters.client.counts import TaskCounter
+from deadletters.client.storage.counts import TaskCounter
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS, MAX_TASKS, RESERVED_TASKS, add_counts
 from deadletters.connectors.remote.services import remove_source
 from deadletters.models import TaskCount
@@ -41,7 +41,7 @@ def test_each_batch_of_each_worker_counts_once():
 
 def test_repeated_batch_keeps_its_counts_and_grows_older(monkeypatch):
     counter, clock = TaskCounter(), Mock()
-    monkeypatch.setattr("deadletters.client.counts.time", clock)
+    monkeypatch.setattr("deadletters.client.storage.counts.time", clock)
     batches = []
     for clock.monotonic.return_value in (100, 400, 410):
         counter.add("mail", "succeeded")

@@ -29,17 +29,17 @@ from celery.exceptions import (
 )
 from kombu.exceptions import EncodeError, OperationalError
 
-from deadletters.client import journal
-from deadletters.client.caught import CaughtErrors, current_errors
-from deadletters.client.chords import avoid_second_count
 from deadletters.client.error_classes import list_error_classes
-from deadletters.client.messages import (
+from deadletters.client.hooks.caught import CaughtErrors, current_errors
+from deadletters.client.hooks.chords import avoid_second_count
+from deadletters.client.messaging.messages import (
     PARAMETERS_HEADER,
     RECOVERED_TASK_HEADER,
     REDELIVERED_HEADER,
     REPLACEMENT_HEADER,
     Recovery,
 )
+from deadletters.client.storage import journal
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary

@@ -25,19 +25,19 @@ from celery.worker.request import Request
 from kombu.entity import Queue
 from kombu.message import Message
 
-from deadletters.client import journal
-from deadletters.client.brokers import describe_broker
-from deadletters.client.capture import Capture
-from deadletters.client.deaths import Deaths
-from deadletters.client.journal import Entry, Journal, Slot
-from deadletters.client.messages import ORIGINAL_PROPERTY
-from deadletters.client.spool import Record, Spool, create_record_id
+from deadletters.client.messaging.brokers import describe_broker
+from deadletters.client.messaging.messages import ORIGINAL_PROPERTY
+from deadletters.client.storage import journal
+from deadletters.client.storage.capture import Capture
+from deadletters.client.storage.deaths import Deaths
+from deadletters.client.storage.journal import Entry, Journal, Slot
+from deadletters.client.storage.spool import Record, Spool, create_record_id
 from deadletters.common.calls import describe_parameters
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 LONG_RUNNING_SECONDS = 3
 MAX_REPORT_ATTEMPTS = 3

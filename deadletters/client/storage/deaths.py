@@ -6,8 +6,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from deadletters.client.directories import hash_values
-from deadletters.client.spool import RECORD_ID, open_own, read_own_file
+from deadletters.client.storage.directories import hash_values
+from deadletters.client.storage.spool import RECORD_ID, open_own, read_own_file
 
 MAX_DEATHS = 100
 MAX_TASKS = 10_000

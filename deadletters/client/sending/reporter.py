@@ -13,16 +13,16 @@ from celery import Celery
 from kombu.entity import Queue
 
 from deadletters.client import check_task
-from deadletters.client.brokers import describe_broker, get_broker_addresses
-from deadletters.client.capture import Capture
-from deadletters.client.recoveries import list_own_destinations
-from deadletters.client.routes import list_routes
-from deadletters.client.spool import Record, group_records
+from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses
+from deadletters.client.messaging.routes import list_routes
+from deadletters.client.sending.recoveries import list_own_destinations
+from deadletters.client.storage.capture import Capture
+from deadletters.client.storage.spool import Record, group_records
 
 if TYPE_CHECKING:
-    from deadletters.client.deliveries import Deliveries
+    from deadletters.client.storage.deliveries import Deliveries
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 POLL_SECONDS = 0.5
 IDLE_CHECK_SECONDS = 0.05

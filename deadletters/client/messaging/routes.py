@@ -5,7 +5,7 @@ from functools import cache
 
 from celery import Celery, Task
 
-from deadletters.client.messages import route
+from deadletters.client.messaging.messages import route
 
 MAX_ROUTES = 2_000
 

@@ -23,11 +23,9 @@ from kombu.exceptions import ContentDisallowed, SerializerNotInstalled
 from kombu.message import Message
 
 from deadletters.client import check_task
-from deadletters.client.brokers import describe_broker
-from deadletters.client.counts import TaskCounter
-from deadletters.client.deaths import MAX_DEATHS
 from deadletters.client.error_classes import is_error_class, name_classes
-from deadletters.client.messages import (
+from deadletters.client.messaging.brokers import describe_broker
+from deadletters.client.messaging.messages import (
     ARGUMENT_HEADERS,
     CELERY_FORMAT,
     ORIGINAL_PROPERTY,
@@ -38,8 +36,10 @@ from deadletters.client.messages import (
     find_queues,
     get_routing,
 )
-from deadletters.client.routes import list_routes
-from deadletters.client.spool import Record, Spool, scan_records_before
+from deadletters.client.messaging.routes import list_routes
+from deadletters.client.storage.counts import TaskCounter
+from deadletters.client.storage.deaths import MAX_DEATHS
+from deadletters.client.storage.spool import Record, Spool, scan_records_before
 from deadletters.common import typed_json
 from deadletters.common.calls import describe_parameters
 from deadletters.common.disks import is_temporary
@@ -50,7 +50,7 @@ from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import safe_str
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 UNKNOWN_QUEUE_WARNING = (
     "The task's queue is unknown. Recovery sends the task to every queue that its routing key matches, including "

@@ -8,7 +8,7 @@ from typing import Any
 from kombu.message import Message
 from kombu.serialization import loads
 
-from deadletters.client.messages import WORKFLOW_SENT_HEADER, Recovery
+from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER, Recovery
 
 
 def get_workflow(message: Message) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from uuid import uuid4
 
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 Record = dict[str, Any]
 """A JSON object, as `docs/reference/protocol.md` describes it."""

@@ -15,10 +15,10 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from deadletters.client.reporter import DashboardBusy, DashboardError
+from deadletters.client.sending.reporter import DashboardBusy, DashboardError
 from deadletters.common.text import excerpt
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 API_PATH = "/api/v1/"
 TIMEOUT_SECONDS = 20

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
 
-from deadletters.client.spool import open_own
+from deadletters.client.storage.spool import open_own
 from deadletters.common import typed_json
 
 SUFFIX = ".journal"

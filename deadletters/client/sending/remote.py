@@ -15,19 +15,19 @@ from uuid import UUID, uuid4
 from celery import Celery
 from kombu.entity import Queue
 
-from deadletters.client import recoveries
-from deadletters.client.api import API, RequestFailed, read_seconds
-from deadletters.client.brokers import connect_for_recovery, describe_broker
-from deadletters.client.capture import Capture
-from deadletters.client.reporter import RETRY_SECONDS, DashboardBusy, DashboardError, Status
-from deadletters.client.spool import Record, describe
+from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker
+from deadletters.client.sending import recoveries
+from deadletters.client.sending.api import API, RequestFailed, read_seconds
+from deadletters.client.sending.reporter import RETRY_SECONDS, DashboardBusy, DashboardError, Status
+from deadletters.client.storage.capture import Capture
+from deadletters.client.storage.spool import Record, describe
 from deadletters.common import typed_json
 from deadletters.common.exceptions import NotReady, PublishUnconfirmed, QueuesError
 from deadletters.common.publisher import Publisher
 from deadletters.common.redelivery import Redelivery
 from deadletters.common.text import excerpt
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 BROKER_TIMEOUT_SECONDS = 5
 MAX_UNAVAILABLE = 3

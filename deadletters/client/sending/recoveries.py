@@ -8,7 +8,7 @@ from celery import Celery
 from kombu.compression import compress
 from kombu.entity import PERSISTENT_DELIVERY_MODE, Exchange, Queue
 
-from deadletters.client.messages import (
+from deadletters.client.messaging.messages import (
     ORIGINAL_PROPERTY,
     READABLE_TYPES,
     ROUTING_HEADER,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from celery import Celery
 
-from deadletters.client.brokers import describe_broker
+from deadletters.client.messaging.brokers import describe_broker
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 
 

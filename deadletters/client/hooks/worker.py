@@ -26,15 +26,18 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.message import Message
 
-from deadletters.client import journal
-from deadletters.client.attempts import WORK_DONE_WARNING, Attempt, ObservedTrace, Outcome, TraceResult, take_outcome
-from deadletters.client.binding import SignatureChanged, bind_call, bind_workflow, update_parameters
-from deadletters.client.brokers import describe_broker
-from deadletters.client.capture import Capture, describe_decode_error
-from deadletters.client.deaths import TaskKey
-from deadletters.client.deliveries import CRASH_LOOP, Deliveries, Delivery
 from deadletters.client.error_classes import name_classes
-from deadletters.client.messages import (
+from deadletters.client.hooks.attempts import (
+    WORK_DONE_WARNING,
+    Attempt,
+    ObservedTrace,
+    Outcome,
+    TraceResult,
+    take_outcome,
+)
+from deadletters.client.messaging.binding import SignatureChanged, bind_call, bind_workflow, update_parameters
+from deadletters.client.messaging.brokers import describe_broker
+from deadletters.client.messaging.messages import (
     EXPECTED_KEY,
     PARAMETERS_HEADER,
     REASON_HEADER,
@@ -49,15 +52,19 @@ from deadletters.client.messages import (
     is_redelivered,
     may_be_redelivered,
 )
-from deadletters.client.reporter import Dashboard, Reporter
-from deadletters.client.workflows import decode_call, get_workflow, has_later_steps, skips_workflow
+from deadletters.client.messaging.workflows import decode_call, get_workflow, has_later_steps, skips_workflow
+from deadletters.client.sending.reporter import Dashboard, Reporter
+from deadletters.client.storage import journal
+from deadletters.client.storage.capture import Capture, describe_decode_error
+from deadletters.client.storage.deaths import TaskKey
+from deadletters.client.storage.deliveries import CRASH_LOOP, Deliveries, Delivery
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
 from deadletters.common.introspect import qualified_name
 
-log = logging.getLogger(__package__)
+log = logging.getLogger("deadletters.client")
 
 CHORD_WARNING = "This task belongs to a chord. Even if its recovery succeeds, the chord's callback may not run."
 ERRBACK_WARNING = "This task has error callbacks, which may have run. Recovery does not undo their effects."

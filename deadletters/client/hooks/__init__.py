@@ -1,0 +1,1 @@
+"""Hook into a Celery worker and its pool, to observe how each task ends."""

@@ -1,0 +1,1 @@
+"""Send records and heartbeats to the dashboard, and recovered tasks to the broker."""
