@@ -20,7 +20,7 @@ from deadletters.alerts.channels import is_valid_url
 from deadletters.conf import conf
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.registry import get_connectors
-from deadletters.core import links
+from deadletters.display import links
 from deadletters.payloads.decoders import check_decoders
 from deadletters.subjects.rules import list_configured_rules
 from deadletters.web.common.http import get_login_url

@@ -8,8 +8,8 @@ from django.db.models import Min
 
 from deadletters.common.text import escape_controls, excerpt_ends
 from deadletters.conf import conf
-from deadletters.core import links
 from deadletters.core.labels import display_name, source_label
+from deadletters.display import links
 from deadletters.errors.error_lines import get_error_line
 from deadletters.errors.tracebacks import PartKind, split_traceback
 from deadletters.groups.queries import sources

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from django.forms.models import model_to_dict
 
-from deadletters.core.sections import load_section
+from deadletters.display.sections import load_section
 from deadletters.models import DeadLetter, RecoveryPolicy
 from deadletters.policies import apply, queries
 from deadletters.policies.decisions import Decision, LetterDecision, decide

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
 from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE, UNNAMED_NOTICE
-from deadletters.core.sections import load_section
+from deadletters.display.sections import load_section
 from deadletters.letters.queries.notes import get_related_notes
 from deadletters.models import ItemState, Note, RecoveryRun, RunState
 from deadletters.operations.queries.workers import get_handled_lanes, get_workers

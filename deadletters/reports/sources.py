@@ -19,7 +19,7 @@ from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.core.sections import Section, load_section
+from deadletters.display.sections import Section, load_section
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, RecoveryStatus, SourceToken, SourceWorker
 from deadletters.reports.health import get_grace

@@ -21,7 +21,6 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.common.text import escape_controls
 from deadletters.conf import conf
-from deadletters.core import dates, links
 from deadletters.core.labels import (
     display_name,
     format_time_unit,
@@ -31,6 +30,7 @@ from deadletters.core.labels import (
     letter_count,
     source_label,
 )
+from deadletters.display import dates, links
 from deadletters.errors.tracebacks import ChainedException, Relation, split_traceback
 from deadletters.filters import SOURCES, STATUSES, reason_name
 from deadletters.filters.base import ListFilter

@@ -13,7 +13,7 @@ from pygments.lexers.python import PythonLexer
 from pygments.token import Comment, Name, Number, Text
 
 from deadletters.conf import conf
-from deadletters.core import links
+from deadletters.display import links
 from deadletters.errors.tracebacks import parse_application_frame
 from deadletters.models import DeadLetter
 from deadletters.payloads import json_display

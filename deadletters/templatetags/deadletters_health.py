@@ -7,7 +7,7 @@ from django.http import HttpRequest
 from django.utils.translation import gettext as _
 
 from deadletters.core import permissions
-from deadletters.core.sections import Section, load_section
+from deadletters.display.sections import Section, load_section
 from deadletters.groups.refingerprint import has_ungrouped_letters
 from deadletters.reports.health import Activity, Health
 

@@ -8,7 +8,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.core.sections import load_section
+from deadletters.display.sections import load_section
 from deadletters.filters import LetterFilter
 from deadletters.groups.queries.filter_objects import get_filter_objects
 from deadletters.reports.common_attributes import get_report

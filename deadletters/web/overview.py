@@ -11,9 +11,10 @@ from django.utils.translation import gettext_noop
 from django.views.decorators.http import require_safe
 
 from deadletters.audit.queries import get_actions_by_others
-from deadletters.core import permissions, visits
+from deadletters.core import permissions
 from deadletters.core.rights import get_allowed_sources
-from deadletters.core.sections import load_section
+from deadletters.display import visits
+from deadletters.display.sections import load_section
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter

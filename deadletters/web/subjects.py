@@ -28,7 +28,7 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
 from deadletters.core.fields import ReasonField
 from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
-from deadletters.core.sections import Section, load_section
+from deadletters.display.sections import Section, load_section
 from deadletters.erasure import services as erasure
 from deadletters.filters import AffectedFilter, Cursor, LetterFilter, SubjectFilter
 from deadletters.groups.queries.filter_objects import get_filter_objects

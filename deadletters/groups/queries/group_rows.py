@@ -8,7 +8,7 @@ from uuid import UUID
 
 from django.db.models import Q
 
-from deadletters.core import visits
+from deadletters.display import visits
 from deadletters.groups.queries import counts, group_types, sources
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState

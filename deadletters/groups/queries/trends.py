@@ -9,7 +9,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_noop
 
 from deadletters.conf import conf
-from deadletters.core.charts import DAY, HOUR, MINUTE, Axis, BarChart, Mark, build_bar_chart
+from deadletters.display.charts import DAY, HOUR, MINUTE, Axis, BarChart, Mark, build_bar_chart
 from deadletters.groups.queries import counts, sources
 from deadletters.models import FailureGroup, Generation, GroupCount, GroupFingerprint
 from queues.conf import UNVERSIONED

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from django.db.models import Q
 from django.db.models.functions import Now
 
-from deadletters.core.sections import load_section
+from deadletters.display.sections import load_section
 from queues.conf import conf
 from queues.core.registry import registry
 from queues.core.sources import SOURCES

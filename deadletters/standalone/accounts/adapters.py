@@ -18,8 +18,8 @@ from django.http import HttpRequest
 from django.shortcuts import redirect
 
 from deadletters.audit.log import Actor, record_refusal
-from deadletters.core import visits
 from deadletters.core.requests import get_client_address
+from deadletters.display import visits
 from deadletters.standalone.accounts import sessions
 from queues.logs import get_logger
 

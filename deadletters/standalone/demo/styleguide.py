@@ -10,7 +10,7 @@ from django.views.decorators.http import require_http_methods
 from deadletters.audit.descriptions import FieldChange
 from deadletters.core import permissions
 from deadletters.core.fields import LocalDateTimeField, ReasonField
-from deadletters.core.sections import Section, SectionError
+from deadletters.display.sections import Section, SectionError
 from deadletters.models import RecoveryStatus
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.forms import ActionForm, VersionedActionForm

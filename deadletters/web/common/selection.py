@@ -8,7 +8,7 @@ from django.http import HttpRequest, QueryDict
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
-from deadletters.core.sections import load_section
+from deadletters.display.sections import load_section
 from deadletters.filters import LetterFilter, parse_uuid
 from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.queries.counts import count_letters

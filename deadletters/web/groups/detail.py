@@ -18,7 +18,6 @@ from deadletters.conf import conf
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
-from deadletters.core.users import get_owner_warning
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups import links
 from deadletters.groups.queries import group_rows, lookup, rates, recent, recovery_history, trends
@@ -38,6 +37,7 @@ from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import add_source, check_source_param, get_source_filter
+from deadletters.web.common.users import get_owner_warning
 from deadletters.web.groups.forms import ACTION_FORMS, GroupActionForm
 
 MAX_LETTERS = 10

@@ -13,8 +13,8 @@ from django.utils.text import Truncator
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
-from deadletters.core import dates
 from deadletters.core.fields import ReasonField
+from deadletters.display import dates
 from deadletters.filters import SIZES
 from deadletters.groups import merging, services
 from deadletters.letters.descriptions import described, group_title

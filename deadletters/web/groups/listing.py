@@ -19,8 +19,9 @@ from django.utils.translation import ngettext
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 from django_htmx.http import push_url
 
-from deadletters.core import permissions, visits
+from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.display import visits
 from deadletters.filters import SIZES, GroupFilter
 from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
 from deadletters.groups import merging, regrouping, services

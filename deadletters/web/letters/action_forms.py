@@ -17,9 +17,9 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
-from deadletters.core import dates
 from deadletters.core.digests import get_digest
 from deadletters.core.fields import ReasonField
+from deadletters.display import dates
 from deadletters.errors.error_lines import get_error_line
 from deadletters.letters.actions import ACTIONS, Action
 from deadletters.letters.forms import LetterTriageForm

@@ -15,10 +15,9 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_POST
 
 from deadletters.audit.log import authorize
-from deadletters.core import dates
 from deadletters.core.exceptions import error_message
 from deadletters.core.labels import letter_count
-from deadletters.core.users import get_owner_warning
+from deadletters.display import dates
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_PERMISSIONS, Action
 from deadletters.letters.queries.notes import get_related_notes
@@ -28,6 +27,7 @@ from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
 from deadletters.web.common.forms import NoteCheckingForm
 from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.users import get_owner_warning
 from deadletters.web.letters.action_forms import RecoverForm, TriageActionForm
 from deadletters.web.letters.detail import (
     get_letter_or_404,

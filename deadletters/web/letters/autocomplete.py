@@ -8,7 +8,6 @@ from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
-from deadletters.core.users import list_assignees
 from deadletters.filters import SOURCES
 from deadletters.filters.completion import PartialToken, Suggestion, get_last_token, suggest_keys, suggest_value
 from deadletters.filters.fields import UNASSIGNED
@@ -19,6 +18,7 @@ from deadletters.reports import autocomplete
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params
+from deadletters.web.common.users import list_assignees
 from queues.models import Source
 
 

@@ -22,7 +22,6 @@ from deadletters.core.exceptions import error_message
 from deadletters.core.fields import LocalDateTimeField, ReasonField
 from deadletters.core.labels import letter_count
 from deadletters.core.rights import explain_refusal, get_allowed_sources
-from deadletters.core.users import get_owner_warning
 from deadletters.filters import AuditFilter
 from deadletters.filters.selection import Matching
 from deadletters.groups.queries.filter_objects import get_filter_objects
@@ -38,6 +37,7 @@ from deadletters.web.common.forms import ActionForm
 from deadletters.web.common.http import get_list_url
 from deadletters.web.common.params import allow_params
 from deadletters.web.common.selection import SELECTED, measure_growth, parse_list_filter, parse_selection
+from deadletters.web.common.users import get_owner_warning
 from deadletters.web.letters.action_forms import STATE_COLUMNS, get_action_digest
 from queues.store.controls import database_now
 

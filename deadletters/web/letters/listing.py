@@ -11,7 +11,7 @@ from django.views.decorators.http import require_safe
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message
-from deadletters.core.sections import load_section
+from deadletters.display.sections import load_section
 from deadletters.filters import SIZES, LetterFilter
 from deadletters.filters.search import MAX_SEARCH, SEARCH_FIELDS, format_search, parse_search
 from deadletters.groups.queries.filter_objects import get_filter_objects

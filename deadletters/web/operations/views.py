@@ -17,7 +17,7 @@ from django.views.decorators.http import require_POST, require_safe
 from deadletters.core import permissions
 from deadletters.core.exceptions import AlreadyPaused
 from deadletters.core.rights import get_allowed_sources
-from deadletters.core.sections import load_section
+from deadletters.display.sections import load_section
 from deadletters.filters import StreamFilter
 from deadletters.operations import pauses, services
 from deadletters.operations.queries import depth, streams, workers

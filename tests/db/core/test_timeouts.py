@@ -7,8 +7,8 @@ from django.contrib.auth.models import User
 from django.db import OperationalError, connection, transaction
 from structlog.testing import capture_logs
 
-from deadletters.core.sections import SectionError, load_section
 from deadletters.core.timeouts import is_timeout, statement_timeout
+from deadletters.display.sections import SectionError, load_section
 from deadletters.models import Note
 from tests.support.locking import lock_table
 

@@ -10,7 +10,7 @@ from django.urls import reverse
 from django.utils import timezone
 
 from deadletters.checks import check_links
-from deadletters.core import links
+from deadletters.display import links
 from deadletters.groups import refingerprint, rollup
 from deadletters.models import FailureGroup, Generation, GroupHour
 from deadletters.standalone.config_file import read_config_file

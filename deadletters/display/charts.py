@@ -12,8 +12,8 @@ from itertools import accumulate, count, pairwise
 
 from django.utils.translation import gettext as _
 
-from deadletters.core import dates
 from deadletters.core.labels import format_time_unit
+from deadletters.display import dates
 
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 

@@ -5,8 +5,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from deadletters.core.charts import DAY, HOUR, Axis, build_bar_chart
-from deadletters.core.dates import format_with_utc
+from deadletters.display.charts import DAY, HOUR, Axis, build_bar_chart
+from deadletters.display.dates import format_with_utc
 
 KOLKATA, BERLIN = ZoneInfo("Asia/Kolkata"), ZoneInfo("Europe/Berlin")
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deadletters.core.charts import (
+from deadletters.display.charts import (
     DAY,
     HOUR,
     MARGIN_BOTTOM,
