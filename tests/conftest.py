@@ -13,6 +13,7 @@ from psycopg import errors
 from queues import circuits
 from queues.core.registry import Registry, registry
 from tests.support.factories import reset_clock
+from tests.support.programs import require_program
 
 _USED_TABLES_SQL = """
 SELECT relname FROM pg_class
@@ -26,6 +27,13 @@ def pytest_itemcollected(item: pytest.Function) -> None:
     """Leave only the first case of a sweep to `make test`."""
     if item.get_closest_marker("sweep") and any(item.callspec.indices.values()):
         item.add_marker(pytest.mark.slow)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Look for the programs that a test needs before its fixtures start."""
+    for marker in item.iter_markers("needs"):
+        (program,) = marker.args
+        require_program(program, package=marker.kwargs.get("package", program))
 
 
 def pytest_collection_finish() -> None:

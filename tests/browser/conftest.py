@@ -1,7 +1,6 @@
 """Fixtures that drive Chromium against a live server. Any script error or CSP violation fails the test."""
 
 import os
-import shutil
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -12,9 +11,8 @@ from django.test import override_settings
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
 from tests.support.factories import create_user
+from tests.support.programs import require_program
 
-# The headless shell opens pages faster than the full browser.
-CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium") or "/usr/bin/chromium"
 FLAGS = ["--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking"]
 WAIT_MS = 15_000
 NETWORK_ERRORS = (
@@ -46,12 +44,10 @@ def chromium() -> Iterator[Browser]:
 
     The scope is not the session, because Playwright's event loop would break `async_to_sync` in later tests.
     """
-    if not os.access(CHROMIUM, os.X_OK):
-        if os.environ.get("CI", "").lower() in ("1", "true"):
-            pytest.fail("Chromium is required in CI")
-        pytest.skip("Chromium is not installed")
+    # The headless shell opens pages faster than the full browser.
+    program = require_program("chromium-headless-shell", "chromium", package="chromium")
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
+        browser = playwright.chromium.launch(executable_path=program, args=FLAGS)
         yield browser
         browser.close()
         connections.close_all()  # connections opened inside the event loop are unreachable after it ends

@@ -1,7 +1,6 @@
 """A temporary PgBouncer, by default in transaction mode and in front of the test server."""
 
 import os
-import shutil
 import socket
 import subprocess
 import tempfile
@@ -10,10 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
 from django.conf import settings
 
 from tests.support.launcher import get_free_port, wait_until
+from tests.support.programs import require_program
 
 CONFIG = """
 [databases]
@@ -37,10 +36,7 @@ min_pool_size = 4
 @contextmanager
 def run_pgbouncer(database: dict[str, Any] | None = None, pool_mode: str = "transaction") -> Iterator[int]:
     """Yield the port on 127.0.0.1. It accepts any user name. Skips the test if PgBouncer is missing, except in CI."""
-    program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
-    if program is None:
-        assert "CI" not in os.environ, "CI requires pgbouncer"
-        pytest.skip("pgbouncer is not installed")
+    program = require_program("pgbouncer", package="pgbouncer")
     database, port = database or settings.DATABASES["default"], get_free_port()
     with tempfile.NamedTemporaryFile("w", suffix=".ini") as config:
         values = {"PORT": database["PORT"] or 5432, "listen_port": port, "pool_mode": pool_mode}

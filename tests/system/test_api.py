@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -25,7 +24,8 @@ WORKER_GUIDE = (Path(__file__).parents[2] / "docs/how-to/other-languages.md").re
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.skipif(not shutil.which("jq") and "CI" not in os.environ, reason="needs jq")
+@pytest.mark.needs("curl")
+@pytest.mark.needs("jq")
 def test_documented_commands_recover_a_group(live_server, handlers):
     handler = OrderHandler()
     dead_letter_messages(7)
@@ -55,7 +55,8 @@ def test_documented_commands_recover_a_group(live_server, handlers):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).count() == 7
 
 
-@pytest.mark.skipif(not shutil.which("jq") and "CI" not in os.environ, reason="needs jq")
+@pytest.mark.needs("curl")
+@pytest.mark.needs("jq")
 def test_documented_commands_of_a_worker_report_and_recover_a_message(live_server):
     script = "\n".join(re.findall(r"```sh\n(.*?)```", WORKER_GUIDE, re.DOTALL))
     api = APIClient("Operators")

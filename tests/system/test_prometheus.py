@@ -1,9 +1,7 @@
 """A real Prometheus accepts the documented configuration and scrapes the metrics."""
 
 import json
-import os
 import re
-import shutil
 import subprocess
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +16,7 @@ from tests.support.launcher import get_free_port, wait_until
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy" / "prometheus-rules.yml"
 
-pytestmark = pytest.mark.skipif(not shutil.which("promtool") and "CI" not in os.environ, reason="needs Prometheus")
+pytestmark = pytest.mark.needs("promtool", package="prometheus")
 
 
 def test_promtool_accepts_the_example_rules():

@@ -1,6 +1,5 @@
 """Fixtures that deploy the sample project."""
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -13,6 +12,7 @@ from deadletters.connectors.remote.tokens import issue_token
 from deadletters.models import RemoteSource
 from tests.support.host_project import create_database
 from tests.support.launcher import get_free_port
+from tests.support.programs import skip_or_fail
 from tests.system.celery.deployment import OLDEST_CELERY, Deployment, serve_dashboard
 from tests.system.celery.setups import Setup
 
@@ -45,8 +45,7 @@ def deploy(request: Any, transactional_db: None, tmp_path: Path, settings: Any) 
         if not settings.CELERY_BROKER_URL.startswith("redis+socket://"):
             pytest.skip("These tests need the embedded Valkey")
         if setup.version == "oldest" and not (OLDEST_CELERY / "celery").exists():
-            assert "CI" not in os.environ, "CI requires the oldest Celery"
-            pytest.skip("The oldest Celery is not installed; run `make celery-oldest`")
+            skip_or_fail("The oldest Celery is not installed; run `make celery-oldest`")
         directory = tmp_path / (source if captures else "uncaptured")
         database, environment = connection.settings_dict["NAME"], {}
         if setup.is_remote:

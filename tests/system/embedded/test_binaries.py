@@ -11,6 +11,7 @@ from deadletters.standalone.embedded.binaries import POSTGRES, REDIS, VALKEY, fi
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.services import create_services
+from tests.support.programs import skip_or_fail
 
 
 @pytest.fixture
@@ -108,7 +109,7 @@ def test_missing_program_is_downloaded_once_with_a_notice(request, shared_tmp, c
     request.getfixturevalue("install")
     if origin == "conda-forge":
         if micromamba is None:
-            pytest.skip("micromamba is not installed")
+            skip_or_fail("micromamba is not installed")
         (shared_tmp / "bin").mkdir()
         (shared_tmp / "bin" / "micromamba").symlink_to(micromamba)
     monkeypatch.setenv("DEADLETTERS_THIRD_PARTY_SERVERS", "on")

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -26,11 +25,11 @@ from tests.support.client_wheel import build_client_wheel, create_environment
 from tests.support.host_project import ROOT, create_database, get_conninfo, read_guide_block
 from tests.support.launcher import TIMEOUT_SECONDS, get_free_port, is_healthy, run_broker, server_pids, wait_until
 from tests.support.notifications import receive_webhooks
+from tests.support.programs import require_program
 
 pytestmark = pytest.mark.slow
 
 LOAD_VARIABLES = "cd ~/deadletters; set -a; . ./env; set +a\n"
-NGINX = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
 
 
 def read_block(title, replacements=None):
@@ -164,7 +163,7 @@ def test_first_failure_is_alerted_and_survives_a_kill_and_a_move(machine, shared
         assert connection.execute("SELECT count(*) FROM wh_dead_letters").fetchone() == (1,)
 
 
-@pytest.mark.skipif(not (NGINX or "CI" in os.environ), reason="nginx is not installed")
+@pytest.mark.needs("nginx")
 def test_nginx_passes_a_sign_in_and_a_large_report_but_no_forged_address(machine, shared_tmp):
     authority, port = trustme.CA(), get_free_port()
     authority.cert_pem.write_to_path(shared_tmp / "ca.pem")
@@ -175,7 +174,8 @@ def test_nginx_passes_a_sign_in_and_a_large_report_but_no_forged_address(machine
     (shared_tmp / "nginx.conf").write_text(
         f"daemon off; pid pid; events {{}} http {{ access_log off; {paths} {server} }}"
     )
-    machine.spawn(f"{NGINX} -e stderr -p {shared_tmp} -c nginx.conf")
+    nginx = require_program("nginx", package="nginx")
+    machine.spawn(f"{nginx} -e stderr -p {shared_tmp} -c nginx.conf")
     machine.environment |= {
         "DEADLETTERS_HTTPS": "on",
         "DEADLETTERS_ALLOWED_HOSTS": "localhost",
@@ -198,7 +198,7 @@ def test_nginx_passes_a_sign_in_and_a_large_report_but_no_forged_address(machine
     assert all(json.loads(line)["event"] for line in machine.log.read_text().splitlines())
 
 
-@pytest.mark.skipif(not (shutil.which("systemd-analyze") or "CI" in os.environ), reason="systemd is not installed")
+@pytest.mark.needs("systemd-analyze", package="systemd")
 def test_unit_is_valid_and_waits_for_handlers(tmp_path, settings):
     (tmp_path / "deadletters.service").write_text(read_block("deadletters.service"))
     program = tmp_path / "deadletters" / "venv" / "bin" / "deadletters"

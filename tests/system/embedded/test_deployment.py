@@ -176,7 +176,7 @@ def test_missing_extra_is_reported_before_any_change(shared_tmp):
     assert not (shared_tmp / "data").exists()
 
 
-@pytest.mark.skipif(not shutil.which("docker-compose"), reason="docker-compose is not installed")
+@pytest.mark.needs("docker-compose")
 def test_compose_file_is_valid(tmp_path):
     shutil.copy(ROOT / "deploy" / "compose.yaml", tmp_path)
     (tmp_path / ".env").write_text("POSTGRES_PASSWORD=secret\nDEADLETTERS_SECRET_KEY=key\n")

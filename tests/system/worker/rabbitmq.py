@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-import pytest
 import trustme
 from kombu import Connection
 
+from tests.support.programs import skip_or_fail
 from tests.support.workers import eventually
 
 # Created by `make rabbitmq4`.
@@ -36,8 +36,7 @@ def run_node(directory: Path, version: int) -> Iterator["Node"]:
     """Start a node. Skip the test if that version is not installed, except in CI."""
     script = find_start_script(version)
     if script is None:
-        assert "CI" not in os.environ, f"CI requires RabbitMQ {version}"
-        pytest.skip(f"RabbitMQ {version} is not installed")
+        skip_or_fail(f"RabbitMQ {version} is not installed")
     with closing(Node(directory, script)) as node:
         node.start()
         yield node

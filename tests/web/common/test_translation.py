@@ -1,7 +1,6 @@
 """With another language active, all page text is translated and no stored text is."""
 
 import re
-import shutil
 from itertools import cycle
 from uuid import UUID
 
@@ -39,7 +38,7 @@ from tests.support.urls import SECRET, get_patterns, get_url
 pytestmark = [
     pytest.mark.django_db,
     pytest.mark.slow,
-    pytest.mark.skipif(not shutil.which("xgettext"), reason="gettext is not installed"),
+    pytest.mark.needs("xgettext", package="gettext"),
 ]
 
 DATA = (
