@@ -1,9 +1,11 @@
 """Shared fixtures: temporary handler registration and fast database clean-up."""
 
 import gc
+import os
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+import hypothesis
 import pytest
 from django.contrib.contenttypes.models import ContentType
 from django.db import OperationalError, connection, transaction
@@ -12,6 +14,7 @@ from psycopg import errors
 
 from queues import circuits
 from queues.core.registry import Registry, registry
+from tests.support.budgets import lift_budgets
 from tests.support.factories import reset_clock
 from tests.support.programs import require_program
 
@@ -21,6 +24,18 @@ SELECT relname FROM pg_class
 """
 _DUMP_SQL = "SELECT '{0}', json_agg(t ORDER BY t::text)::text FROM {0} t"
 _LOAD_SQL = "DELETE FROM {0}; INSERT INTO {0} SELECT * FROM json_populate_recordset(NULL::{0}, %s)"
+
+# Every run tries the same examples, unless TEST_RANDOM is set, as it is by `.ci/run --full`.
+hypothesis.settings.register_profile(
+    "deadletters",
+    derandomize=not os.environ.get("TEST_RANDOM"),
+    database=None,
+    print_blob=True,
+    max_examples=25,
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+)
+hypothesis.settings.load_profile("deadletters")
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
@@ -40,6 +55,13 @@ def pytest_collection_finish() -> None:
     """Exclude the collected modules from garbage collection, which saves about 12% of CPU time."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def ample_budgets() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        lift_budgets(patch)
+        yield
 
 
 @pytest.fixture(autouse=True)

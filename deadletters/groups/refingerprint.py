@@ -40,6 +40,8 @@ from deadletters.policies.decisions import apply_policies
 from deadletters.subjects import holds
 
 BATCH_SIZE = 200
+REFINGERPRINT_SECONDS = 15
+CHECK_SECONDS = 5
 UPGRADE_PERIOD = timedelta(days=30)
 """How long another failing line counts as a part of an upgraded group. New clients report some lines differently."""
 
@@ -60,12 +62,12 @@ def has_ungrouped_letters() -> bool:
     return GroupDelta.objects.filter(recovery_status=RecoveryStatus.PENDING, n__gt=0).exists() or unchecked.exists()
 
 
-def refingerprint(limit: int = 50_000, seconds: float = 15) -> int:
+def refingerprint(limit: int = 50_000) -> int:
     """Process about `limit` letters in batches and return the number updated. Locked letters wait for the next call.
 
-    No further letter is started after `seconds`, because masking a hostile error is slow.
+    No further letter is started after `REFINGERPRINT_SECONDS`, because masking a hostile error is slow.
     """
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + REFINGERPRINT_SECONDS
     outdated = _select_errors().filter(HAS_OUTDATED_FINGERPRINT)
     outdated = outdated.order_by("error_fingerprint_version", "error_fingerprint")
     if not outdated.exists():
@@ -97,9 +99,9 @@ def select_unchecked() -> QuerySet[Any]:
     return rows.annotate(letter_id=newest).filter(letter_id__isnull=False).values_list("letter_id", flat=True)
 
 
-def check_new_fingerprints(seconds: float = 5) -> int:
+def check_new_fingerprints() -> int:
     """Give new groups the triage of their predecessors, and return the number of fingerprints that were waiting."""
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + CHECK_SECONDS
     letter_ids = list(select_unchecked()[: 5 * BATCH_SIZE])
     upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
     backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)

@@ -40,6 +40,9 @@ from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import execute, fetch_all, fetch_value
 from queues.masking.quoted import Secrets
 
+COUNTS_TIMEOUT_SECONDS = 0.5
+"""The drain loop, which also renews leases, waits while counts are stored."""
+
 _BODY_SQL = """
 SELECT coalesce((envelope -> 'event_data')::text, 'null'), metadata::text, envelope_raw
   FROM wh_dead_letters WHERE dead_letter_id = %s
@@ -123,7 +126,7 @@ class Store:
             wakeups.wake_dispatcher()
 
     def add_counts(self, source: str, counts: Mapping[str, Mapping[str, int]], age: float) -> None:
-        with statement_timeout(0.5):  # The drain loop, which also renews leases, waits for this.
+        with statement_timeout(COUNTS_TIMEOUT_SECONDS):
             task_counts.add_counts(source, counts, age)
 
     def settle_late_publish(self, message: MessageIdentity) -> None:

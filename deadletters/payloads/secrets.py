@@ -71,9 +71,11 @@ class LazySecrets:
 
 
 def load_message_secrets(
-    source: str, message_ids: Collection[UUID], seconds: float = PAGE_SECONDS
+    source: str, message_ids: Collection[UUID], seconds: float | None = None
 ) -> defaultdict[UUID, Secrets]:
     """Like `load_letter_secrets`, for messages that are queued or dead-lettered. Any other message has no secrets."""
+    if seconds is None:
+        seconds = PAGE_SECONDS
     deadline = time.monotonic() + seconds
     secrets: defaultdict[UUID, Secrets] = defaultdict(Secrets)
     if not message_ids or source not in _MODELS:

@@ -12,6 +12,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.services import prepare
 from queues import send
 from tests.support.browser import find_accessibility_problems, sign_in
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.protocol import RemoteWorker
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox, run_to_completion
 
@@ -34,7 +35,7 @@ def test_group_is_recovered_in_three_clicks_from_the_overview(open_page, operato
     page.get_by_role("button", name="Recover 8 letters").click()
 
     expect(page.locator("#progress")).to_be_visible()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     if not javascript:
         page.get_by_role("link", name="Refresh").click()
     expect(page.locator("#items .outcome-sent")).to_have_count(5)

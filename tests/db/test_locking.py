@@ -18,6 +18,7 @@ from deadletters.recovery import duplicates
 from queues import NewMessage, send_many
 from queues.core.sources import INBOX, Queue
 from queues.store.claims import admit_streams
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import claim_messages
 from tests.support.factories import create_run
 from tests.support.locking import open_connection
@@ -153,7 +154,11 @@ CASES = {
     "destinations": (add_unrouted_letters, refresh_destinations, [LETTERS]),
     "duplicates": (add_duplicates, close_duplicates, [LETTERS, ITEMS]),
     "due": (add_letters, call(f"deadletters_due_letters({TAKEN})"), [LETTERS]),
-    "retention_bytes": (add_expired_letters, lambda: next(retention.delete_expired(seconds=60), None), [LETTERS]),
+    "retention_bytes": (
+        add_expired_letters,
+        lambda: next(retention.delete_expired(seconds=AMPLE_SECONDS), None),
+        [LETTERS],
+    ),
     "overdue": (add_sent_items, call(f"deadletters_end_overdue_items({TAKEN})"), [LETTERS, ITEMS]),
     "end_wait": (
         add_sent_items,

@@ -19,6 +19,7 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, SourceWorker
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.runs import SINGLE_BATCH, start_run
 
 WEBHOOK_CONFIG = {
@@ -100,4 +101,4 @@ def import_from_source() -> list[DeadLetter]:
 def recover_all(user: Any) -> None:
     """Send every open letter to the outbox, in one recovery run."""
     start_run(user, Matching(filters=LetterFilter(status="open")), replace(SINGLE_BATCH, in_flight=100_000))
-    dispatch_runs(120)
+    dispatch_runs(AMPLE_SECONDS)

@@ -44,7 +44,7 @@ def check_workers(times: int = running.MISSED_CHECKS, *in_contact: Any, seconds:
     for _ in range(times):
         TaskDelivery.objects.update(reported_at=F("reported_at") - delta, checked_at=F("checked_at") - delta)
         SourceWorker.objects.exclude(worker_id__in=in_contact).update(last_seen_at=F("last_seen_at") - delta)
-        running.find_lost_tasks(seconds=60)
+        running.find_lost_tasks()
 
 
 class RemoteWorker:

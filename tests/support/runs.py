@@ -14,6 +14,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from queues.core.registry import handles
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import send_numbers
 
 ALL_LETTERS = Matching(filters=LetterFilter(type="test.N"))
@@ -55,7 +56,7 @@ def dead_letter_messages(count: int, stream: str | None = None) -> None:
 def start_run(user: Any, scope: Scope = ALL_LETTERS, plan: Plan = SINGLE_BATCH) -> UUID:
     """Prepare and start a run."""
     run_id = services.prepare(user=user, scope=scope)
-    dispatch_runs(60)
+    dispatch_runs(AMPLE_SECONDS)
     services.start(user=user, run_id=run_id, plan=plan, count=runs.count_waiting(run_id), acknowledge_warnings=True)
     return run_id
 
@@ -63,14 +64,14 @@ def start_run(user: Any, scope: Scope = ALL_LETTERS, plan: Plan = SINGLE_BATCH) 
 def start_and_dispatch(user: Any, plan: Plan = SINGLE_BATCH) -> UUID:
     """Start a run and send its first batch."""
     run_id = start_run(user, plan=plan)
-    dispatch_runs(60)
+    dispatch_runs(AMPLE_SECONDS)
     return run_id
 
 
 def run_to_completion(run_id: UUID) -> RecoveryRun:
     """Alternate between dispatching and draining until the run has ended and no item is in flight."""
     for _ in range(100):
-        dispatch_runs(60)
+        dispatch_runs(AMPLE_SECONDS)
         drain_inbox()
         run = runs.get_run(run_id)
         if run.state in (RunState.FINISHED, RunState.STOPPED) and not runs.count_items(run_id)["sent"]:

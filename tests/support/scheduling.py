@@ -7,6 +7,7 @@ from django.utils import timezone
 
 from deadletters.models import DeadLetter, RecoveryRun, RunKind
 from deadletters.recovery import scheduler
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
 
 LETTER_AGE = timedelta(hours=2)
@@ -28,7 +29,7 @@ def create_due_letter(**fields: Any) -> DeadLetter:
 
 
 def scan() -> int:
-    return scheduler.recover_due(seconds=60).scanned
+    return scheduler.recover_due(seconds=AMPLE_SECONDS).scanned
 
 
 def scheduled_letter_ids() -> list[set[Any]]:

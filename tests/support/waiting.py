@@ -13,6 +13,7 @@ from queues.core.outcomes import Cause
 from queues.core.sources import INBOX, SOURCES
 from queues.store.controls import database_now
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.scheduling import scan
 
 WAITING_PLAN = Plan(wait_seconds=24 * 3600)
@@ -32,9 +33,9 @@ def pass_time(duration: timedelta) -> None:
 
 def settle() -> None:
     """Dispatch and deliver until nothing more happens without time passing."""
-    dispatch_runs(60)
+    dispatch_runs(AMPLE_SECONDS)
     while any(drain(source).messages for source in SOURCES):
-        dispatch_runs(60)
+        dispatch_runs(AMPLE_SECONDS)
 
 
 def skip_to_next_probe(run: RecoveryRun) -> timedelta:

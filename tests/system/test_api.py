@@ -13,6 +13,7 @@ from deadletters.models import DeadLetter, FailureGroup, RecoveryStatus, SourceW
 from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support import shell
 from tests.support.api import APIClient, serve_webhook
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.protocol import RemoteWorker
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
@@ -37,7 +38,7 @@ def test_documented_commands_recover_a_group(live_server, handlers):
     environment = {"PATH": os.environ["PATH"], "TOKEN": token, "API": f"{live_server.url}/api/v1"}
 
     def work() -> bool:
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         drain_inbox()
         return not DeadLetter.objects.unrecovered().exists() or process.poll() is not None
 
@@ -46,7 +47,7 @@ def test_documented_commands_recover_a_group(live_server, handlers):
     ) as process:
         try:
             eventually(work, "the run to recover the letters")
-            dispatch_runs(5)
+            dispatch_runs(AMPLE_SECONDS)
             outcome = json.loads(process.communicate(timeout=60)[0])
         finally:
             process.kill()
@@ -106,7 +107,6 @@ def test_generated_requests_get_documented_responses(db, settings):
         max_examples=int(os.environ.get("API_EXAMPLES", "4")),
         phases=[Phase.generate],
         deadline=None,
-        derandomize=True,
         suppress_health_check=list(HealthCheck),
     )
     @given(data=st.data())

@@ -43,6 +43,8 @@ MAX_OUTAGE = timedelta(days=1)
 ENDED_LIFETIME = timedelta(hours=1)
 """How long an ending waits for a record that it has overtaken."""
 TIMEOUT_SECONDS = 5
+LOST_TASKS_SECONDS = 5
+"""How long one call of `find_lost_tasks` goes on making letters."""
 
 _WORKER = SourceWorker.objects.filter(source=OuterRef("source"), worker_id=OuterRef("worker_id"))
 _IS_SILENT = Q(~Exists(_WORKER.live()), reported_at__lt=Now() - WORKER_TIMEOUT)
@@ -69,8 +71,8 @@ def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> se
     return refused
 
 
-def find_lost_tasks(seconds: float = 5) -> bool:
-    """Check the silent workers, and make letters for the dead ones for `seconds`. Return True if more remain."""
+def find_lost_tasks() -> bool:
+    """Check the silent workers, and make letters for the dead ones. Return True if more remain."""
     running = TaskDelivery.objects.running()
     if not running.exists():
         return False
@@ -88,7 +90,7 @@ def find_lost_tasks(seconds: float = 5) -> bool:
             due.filter(is_recent, source=source).set_missed_checks(0)
         due.filter(source=source).set_missed_checks(F("missed_checks") + 1)
 
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + LOST_TASKS_SECONDS
     lost = silent.filter(missed_checks__gte=MISSED_CHECKS)
     for key, source in lost.order_by("reported_at").values_list("key", "source")[:MAX_RECORDS]:
         try:

@@ -29,6 +29,7 @@ from queues.db import fetch_all
 from queues.masking.text import mask_text
 from queues.models import Destination, OutboxMessage
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import WEBHOOK_CONFIG, MemoryConnector, build_message, recover_and_drain
 from tests.support.runs import SINGLE_BATCH, OrderHandler, dead_letter_messages, item_counts, reason_counts, start_run
 
@@ -53,7 +54,7 @@ def worker(db, settings):
 def send_in_run(connector, user):
     """Recover all letters in a run. Return its id and the last token."""
     run_id = start_run(user, plan=SINGLE_BATCH)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     drain("wh_outbox")
     return run_id, connector.redelivered[-1].token
 
@@ -242,7 +243,7 @@ def test_late_receipt_stops_a_second_recovery_that_has_not_been_sent(worker, ope
     first_run, token = send_in_run(worker, operator)
     time_out()
     second_run = start_run(operator)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     confirm_recovery(token)
     drain("wh_outbox")
@@ -285,7 +286,7 @@ def test_late_failure_belongs_to_the_recovery_of_its_token(worker, operator, is_
     first_run, _ = send_in_run(worker, operator)
     time_out()
     second_run = start_run(operator)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     if is_sent:
         drain("wh_outbox")
 
@@ -318,7 +319,7 @@ def test_failure_without_a_token_does_not_prove_the_outcome_of_a_recovery(worker
 def test_old_copy_withdraws_a_recovery_that_has_not_been_sent(worker, operator):
     worker.add(identity="a")
     run_id = start_run(operator)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     letter = worker.add(identity="a", failure_id="2", failed_at=timezone.now() - timedelta(hours=1))
     drain("wh_outbox")

@@ -26,6 +26,7 @@ from queues import Terminal, publish
 from queues.core.exceptions import NotReady
 from queues.models import OutboxMessage, SourcePause
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.runs import ALL_LETTERS, item_counts, reason_counts, start_run
 
@@ -45,7 +46,7 @@ def get_outcomes(letter):
 
 def advance_runs():
     for _ in range(2):
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         drain("wh_outbox")
 
 
@@ -132,7 +133,7 @@ def test_preview_reports_warnings_and_a_paused_connector(memory, operator):
     memory.add(), memory.add(warnings=["The chord will not resume."])
     SourcePause.objects.create(source="wh_outbox", kind="destination", value="connector:memory")
     run_id = prepare(user=operator, scope=ALL_LETTERS)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     risks = {risk.key: (risk.count, risk.names) for risk in build_preview(run_id).risks}
 

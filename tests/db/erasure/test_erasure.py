@@ -62,6 +62,7 @@ from queues.models import (
 from queues.testing import drain
 from tests.support import shell
 from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.catalogue import find_in_database
 from tests.support.connectors import build_message, configure_memory_connector, create_worker
 from tests.support.factories import create_letter, create_run, create_user
@@ -343,7 +344,7 @@ def test_runs_neither_widen_nor_send_without_their_patch(lead):
     runs.start(user=lead, run_id=patched, plan=Plan())
 
     erase(lead)
-    dispatch_runs(seconds=10)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert set(RecoveryRun.objects.values_list("state", "stop_reason")) == {(RunState.STOPPED, "erased")}
     assert not preparing.items.exists()
@@ -567,7 +568,7 @@ def archive(settings, tmp_path):
     settings.DEADLETTERS = {"RETENTION_DAYS": {"recovered": 1}, "RETENTION_STORAGE": "archive"}
 
     def apply_retention():
-        list(retention.delete_expired(seconds=10))
+        list(retention.delete_expired(seconds=AMPLE_SECONDS))
         return OperatorAction.objects.filter(action="retention").latest("pk").after["archive"]
 
     return apply_retention

@@ -14,6 +14,7 @@ from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpda
 from deadletters.policies import apply, queries
 from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.queries import PolicyScope
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
 from tests.support.html import select
 from tests.support.locking import run_concurrently
@@ -43,7 +44,7 @@ def get_state(letter: DeadLetter) -> tuple[int, int]:
 
 def change(group: FailureGroup, user: Any, changes: dict[str, Any]) -> None:
     group_services.change_group(group_id=group.pk, user=user, changes=changes)
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
 
 def test_hold_applies_to_open_letters_immediately(operator):
@@ -87,7 +88,7 @@ def test_new_letter_in_held_group_is_held(operator):
     late = create_recent_letter(next_recovery_at=timezone.now())
     rollup.roll_up()
 
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
     assert get_state(late) == ON_HOLD
 
@@ -266,7 +267,7 @@ def test_large_group_is_held_in_batches(operator, monkeypatch):
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD).count() == 2
     assert PolicyUpdateJob.objects.get().group_id == group.pk
 
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
     assert DeadLetter.objects.filter(recovery_status=RecoveryStatus.HELD).count() == 7
     assert not PolicyUpdateJob.objects.exists()
 
@@ -304,7 +305,7 @@ def test_policy_update_is_idempotent(sql):
 
     for _ in range(2):
         apply.enqueue_policy_update(PolicyScope(cause="attempts_exhausted"))
-        apply.process_updates(seconds=60)
+        apply.process_updates(seconds=AMPLE_SECONDS)
         versions = list(DeadLetter.objects.order_by("pk").values_list("row_version", "next_recovery_at"))
 
     assert [get_state(letter) for letter in (exhausted, early, closed)] == [
@@ -329,7 +330,7 @@ def test_released_letter_is_scheduled_if_recoveries_remain(operator, fields, is_
 
     services.change_letter(dead_letter_id=letter.pk, user=operator, changes=RELEASE)
     apply.enqueue_policy_update(PolicyScope(cause=letter.cause))
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
     assert get_state(letter) == OPEN
     assert (letter.next_recovery_at is not None) is is_scheduled
@@ -345,7 +346,7 @@ def test_hold_during_refingerprinting_does_not_deadlock(operator):
         lambda: group_services.change_group(group_id=group.pk, user=operator, changes=HOLD),
         refingerprint.refingerprint,
     )
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
     assert {get_state(letter) for letter in letters} == {ON_HOLD}
 

@@ -24,6 +24,7 @@ from deadletters.recovery.queries.runs import list_group_runs
 from queues import attributed, handles, send
 from queues.masking.text import MASK
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_concurrently
@@ -45,7 +46,7 @@ def groups():
 def set_hold(group, user, *, held):
     disposition = Disposition.HOLD_INDEFINITELY if held else Disposition.NONE
     change_group(group_id=group.pk, user=user, changes={"operator_disposition": disposition.value})
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
 
 def get_held_errors():
@@ -81,11 +82,13 @@ def test_letters_moved_by_sql_are_grouped_by_current_rules(errors, sizes):
     assert refingerprint.refingerprint() == 0
 
 
-def test_refingerprinting_that_is_out_of_time_continues_in_the_next_call():
+def test_refingerprinting_that_is_out_of_time_continues_in_the_next_call(monkeypatch):
     for error in ERRORS:
         create_letter(error=error)
 
-    assert [refingerprint.refingerprint(seconds=0) for _ in range(4)] == [1, 1, 1, 0]
+    monkeypatch.setattr(refingerprint, "REFINGERPRINT_SECONDS", 0)
+
+    assert [refingerprint.refingerprint() for _ in range(4)] == [1, 1, 1, 0]
 
 
 def test_handler_fingerprint_overrides_the_error(handlers):

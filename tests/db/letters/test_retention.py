@@ -28,6 +28,7 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from queues.core.exceptions import InvalidSetting
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
 
 pytestmark = pytest.mark.django_db
@@ -145,7 +146,7 @@ def test_batches_are_limited_by_size_and_audited():
     for _ in range(3):
         create_old_letter(envelope_bytes=retention.BATCH_BYTES // 2)
 
-    assert list(retention.delete_expired(seconds=60)) == [("recovered", 2), ("recovered", 1)]
+    assert list(retention.delete_expired(seconds=AMPLE_SECONDS)) == [("recovered", 2), ("recovered", 1)]
     entries = OperatorAction.objects.filter(action="retention").order_by("id")
     assert [entry.after["letters"] for entry in entries] == [2, 1]
 

@@ -7,6 +7,7 @@ from deadletters.models import DeadLetter, Note, RecoveryPolicy, RecoveryRun, Re
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.db import fetch_value
 from tests.support import shell
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker
 from tests.support.runs import start_run
@@ -48,7 +49,7 @@ def test_active_run_is_stopped(worker):
     start_run(create_user("lea", "Leads"), Letters(ids=[worker.fail().pk]))
 
     shell.run("after-restore")
-    dispatch_runs(60)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert RecoveryRun.objects.get().state == RunState.STOPPED
     assert worker.claim() == []

@@ -18,6 +18,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.progress import STATE_LABELS
 from queues import Terminal, handles, send
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user
 from tests.support.shell import parse_json_lines, run
 
@@ -56,7 +57,7 @@ def workers(monkeypatch):
 
     def work(_seconds):
         with transaction.atomic():
-            dispatch_runs(60)
+            dispatch_runs(AMPLE_SECONDS)
         drain()
 
     monkeypatch.setattr(time, "sleep", work)
@@ -90,7 +91,7 @@ def test_single_letter_waits_for_its_start_time(fail_messages):
     (letter,) = fail_messages(1)
 
     result = run("recover", letter.pk, "--starts-at=2999-01-01T00:00+00:00", "--yes")
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert result.code == 0, result.err
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
@@ -248,7 +249,7 @@ def test_pause_resume_and_stop(fail_messages):
     fail_messages(4)
     run_id = start_run(canary=0, rate=0.001)
     with transaction.atomic():
-        dispatch_runs(60)
+        dispatch_runs(AMPLE_SECONDS)
 
     assert parse_json_lines(run("runs", "pause", run_id, "--comment=lunch", "--json"))[0]["state"] == "paused"
     assert run("runs", "pause", run_id).code == 2
@@ -263,7 +264,7 @@ def test_pause_resume_and_stop(fail_messages):
 def test_show_names_the_letters_that_a_run_waits_for_until_the_wait_is_ended(fail_messages):
     fail_messages(1)
     run_id = start_run()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert str(RecoveryItem.objects.get().dead_letter_id) in run("runs", "show", run_id).out
     (summary,) = parse_json_lines(run("runs", "end-wait", run_id, "--json"))
@@ -332,7 +333,7 @@ def test_documented_command_waits_for_the_error_to_clear(fail_messages):
     fail_messages(3)
     update_groups()
     run("recover", "--all", "--group", str(FailureGroup.objects.get().pk), "--wait-seconds", "86400", "--yes")
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     waiting = RecoveryRun.objects.get()
     assert (waiting.is_waiting_for_canary, waiting.probe_count) == (True, 1)

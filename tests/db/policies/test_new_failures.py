@@ -18,6 +18,7 @@ from deadletters.policies.queries import PolicyScope
 from queues.core.dead_letters import FailedMessage, RejectedMessage
 from queues.core.outcomes import Cause, FailureReason
 from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import MemoryConnector
 from tests.support.rows import insert_row, move_with_sql
 
@@ -258,7 +259,7 @@ def test_cooldown_of_an_imported_letter_counts_from_its_import(event, operator):
             services.change_letter(dead_letter_id=letter.pk, user=operator, action=action)
     else:
         apply.enqueue_policy_update(PolicyScope(cause="imported"))
-        apply.process_updates(seconds=60)
+        apply.process_updates(seconds=AMPLE_SECONDS)
 
     assert DeadLetter.objects.get().next_recovery_at >= started_at + timedelta(minutes=30)
 

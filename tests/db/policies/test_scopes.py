@@ -14,6 +14,7 @@ from deadletters.policies.decisions import Decision, decide
 from deadletters.policies.simulate import Effect, PolicyChange, apply_change, simulate
 from queues.core.outcomes import FailureReason
 from queues.db import fetch_all
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.factories import NOON, create_letter
 from tests.support.rows import insert_row
@@ -185,7 +186,7 @@ def test_changing_a_scope_updates_the_letters_of_the_old_and_the_new_one():
     simulation = simulate(change)
     after.save()
     apply_change(change)
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
     assert simulation.letter_ids == {Effect.DUE: [left.pk], Effect.MANUAL: [joined.pk]}
     assert simulation.scanned == 3

@@ -9,6 +9,7 @@ from deadletters.filters.selection import Letters
 from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, PolicyUpdateJob, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.locking import run_concurrently
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts, reason_counts, start_run
@@ -45,7 +46,7 @@ def test_run_reports_a_rejected_letter(work, letter_ids, reject_one, operator, t
     reject_one(trigger)
     run_id = start_run(operator, Letters(ids=letter_ids))
 
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert (item_counts(run_id), len(work.rows())) == ({"sent": 3, "skipped": 1}, 3)
     item = RecoveryItem.objects.get(dead_letter_id=letter_ids[1])
@@ -57,7 +58,7 @@ def test_scheduled_run_reports_a_rejected_letter(reject_one):
     DeadLetter.objects.update(next_recovery_at=timezone.now())
 
     scan()
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(RecoveryRun.objects.get().pk) == {"sent": 3, "skipped": 1}
 
@@ -79,7 +80,7 @@ def test_run_reports_a_locked_letter(operator):
 
     with transaction.atomic():
         DeadLetter.objects.select_for_update().get(pk=letter_ids[1])
-        run_concurrently(lambda: dispatch_runs(30))
+        run_concurrently(lambda: dispatch_runs(AMPLE_SECONDS))
 
     assert (item_counts(run_id), reason_counts(run_id)) == ({"sent": 3, "skipped": 1}, {"locked": 1})
 

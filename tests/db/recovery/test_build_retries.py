@@ -20,6 +20,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal, handles, heartbeat
 from queues.models import InboxMessage
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import send_numbers
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -68,7 +69,7 @@ def dead_letter_messages(count):
 def complete_runs():
     """Alternate between dispatching and draining until all runs have ended."""
     for _ in range(50):
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         drain_inbox()
         if not RecoveryRun.objects.exclude(state__in=[RunState.FINISHED, RunState.STOPPED]).exists():
             return
@@ -83,7 +84,7 @@ def test_repeated_checks_start_one_build_retry(errors, deploy):
     dead_letter_messages(3)
 
     assert deploy(NEW) == 1
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert RecoveryItem.objects.count() == 3
 
     assert [builds.check() for _ in range(3)] == [0, 0, 0]
@@ -196,7 +197,7 @@ def test_build_retry_waits_for_its_canary(errors, deploy):
     deploy(NEW)
 
     for _ in range(3):
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
 
     assert InboxMessage.objects.count() == RecoveryItem.objects.filter(state=ItemState.SENT).count() == 5
 

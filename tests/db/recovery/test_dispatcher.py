@@ -26,6 +26,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from deadletters.recovery.window import ItemCounts
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.runs import (
     ALL_LETTERS,
     SINGLE_BATCH,
@@ -57,11 +58,11 @@ def test_rate_limit(shop, other_operator):
     dead_letter_messages(5)
     run_id = start_run(other_operator, plan=Plan(canary=0, rate=0.001))
     for _ in range(5):
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
 
     assert runs.count_items(run_id)["sent"] == 1
     RecoveryRun.objects.filter(pk=run_id).update(rate_refilled_at="2000-01-01T00:00Z", rate_tokens=0)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert runs.count_items(run_id)["sent"] == 2
 
 
@@ -97,7 +98,7 @@ def test_invalid_run_stops_with_a_reason(shop, other_operator, column, value, re
     state = RunState.PREPARING if column == "scope" else RunState.RUNNING
     RecoveryRun.objects.filter(pk=run_id).update(**{column: value, "state": state})
 
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     run = runs.get_run(run_id)
     assert run.state == RunState.STOPPED
@@ -117,7 +118,7 @@ def test_failing_run_does_not_block_other_runs(shop, other_operator, monkeypatch
         return original(run, plan, cache)
 
     monkeypatch.setattr(dispatcher, "_step_running", fail)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert item_counts(other) == {"sent": 1}
     assert runs.get_run(broken).state == RunState.RUNNING
     monkeypatch.undo()
@@ -142,11 +143,11 @@ def rejecting_inbox(shop, sql):
 
 def test_run_that_keeps_failing_stops_and_leaves_its_letters_open(rejecting_inbox, other_operator):
     run_id = start_and_dispatch(other_operator)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert runs.get_run(run_id).state == RunState.RUNNING
 
     RecoveryRun.objects.update(failing_since=F("failing_since") - dispatcher.MAX_FAILING_TIME)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     run = runs.get_run(run_id)
     assert (run.state, run.stop_reason) == (RunState.STOPPED, "dispatch_failed")
@@ -159,7 +160,7 @@ def test_successful_step_resets_the_failing_time(rejecting_inbox, other_operator
     assert runs.get_run(run_id).failing_since
 
     sql("DROP TRIGGER reject ON wh_inbox")
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert runs.get_run(run_id).failing_since is None
     assert item_counts(run_id) == {"sent": 1}
@@ -209,7 +210,7 @@ def test_item_counts_are_cached_between_steps(shop, other_operator, monkeypatch)
     load = ItemCounts.load
     monkeypatch.setattr(ItemCounts, "load", lambda *args: loads.append(1) or load(*args))
 
-    dispatch_runs(60)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert RecoveryItem.objects.filter(state="sent").count() == 12
     assert len(loads) == 2

@@ -12,6 +12,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from queues import heartbeat
 from queues.core.sources import INBOX, PERSPECTIVES, Queue
 from queues.models import ServiceInstance
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import move_with_sql
 from tests.support.sources import PERSPECTIVE, create_driver
 
@@ -34,7 +35,7 @@ def source(request, handlers, monkeypatch):
 
 def test_letter_is_recovered_once(source):
     assert [builds.check(), builds.check()] == [1, 0]
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     source.drain()
 
     letter = DeadLetter.objects.get()

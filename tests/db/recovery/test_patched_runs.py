@@ -17,6 +17,7 @@ from deadletters.recovery.plan import Plan
 from queues import send
 from queues.models import InboxMessage
 from tests.support import shell
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user
 from tests.support.runs import (
     ALL_LETTERS,
@@ -88,7 +89,7 @@ def test_queued_message_has_the_exact_digits(lead):
     letter = create_letter(payload='{"zip": 12345678901234567890.120}')
 
     start_patched(lead, scope=Letters(ids=[letter.pk]))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert InboxMessage.objects.get().event_data == '{"postcode": 12345678901234567890.120}'
 
@@ -152,7 +153,7 @@ def test_stream_is_patched_in_order_one_letter_at_a_time(lead, handler):
     dead_letter({"zip": 1}, {"zip": 2}, {"zip": 3}, stream="order-1")
     run_id = start_patched(lead)
 
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert count_edited() == 1
 
     run_to_completion(run_id)
@@ -163,7 +164,7 @@ def test_message_id_does_not_confirm_a_guessed_secret(lead):
     letter = create_letter(payload='{"pin": "1234"}')
 
     start_patched(lead, '[{"op": "replace", "path": "/pin", "value": "1234"}]', scope=Letters(ids=[letter.pk]))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert InboxMessage.objects.get().pk != letter.source_id
 

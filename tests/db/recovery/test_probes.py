@@ -44,6 +44,7 @@ from queues.core.sources import PERSPECTIVES
 from queues.models import InboxMessage
 from queues.schedule import create_database_entries
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
 from tests.support.rows import move_with_sql
@@ -92,7 +93,7 @@ def count_letters(status):
 def run_for_minutes(minutes):
     for _ in range(minutes):
         pass_time(timedelta(minutes=1))
-        process_updates(seconds=5)
+        process_updates(seconds=AMPLE_SECONDS)
         run_schedule()
 
 
@@ -282,7 +283,7 @@ def test_lost_probe_delays_the_next_for_ten_minutes_at_most(orders, start_waitin
     dead_letter_messages(3)
     run = start_waiting()
     pass_time(probes.MIN_INTERVAL)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     InboxMessage.objects.all().delete()
     orders.fix()
     pass_time(timedelta(minutes=9))
@@ -479,7 +480,7 @@ def test_policy_keeps_waiting_for_letters_that_an_operator_has_changed(orders, l
             change_group(
                 group_id=FailureGroup.objects.get().pk, user=lead, changes={"operator_disposition": disposition}
             )
-            process_updates(seconds=5)
+            process_updates(seconds=AMPLE_SECONDS)
     run_schedule()
     orders.fix()
     run_for_minutes(2)
@@ -491,7 +492,7 @@ def test_letter_that_is_muted_during_its_probe_is_not_sent_again(orders, start_w
     fail_messages([1])
     run = start_waiting()
     pass_time(probes.MIN_INTERVAL)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     change_letter(dead_letter_id=get_letter_id(1), user=lead, changes={"muted_until": run.wait_ends_at})
     settle()
     orders.fix()
@@ -533,7 +534,7 @@ def test_run_finishes_if_the_letter_that_blocks_a_stream_has_left_it(handlers, l
     for _ in range(2):  # The order of probes is random.
         if orders.payloads[-1] != "a1":
             pass_time(probes.MIN_INTERVAL)
-            dispatch_runs(5)
+            dispatch_runs(AMPLE_SECONDS)
             drain_inbox()
     recover(dead_letter_id=get_letter_id("a1"), user=lead)
     drain_inbox()

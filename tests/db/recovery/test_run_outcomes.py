@@ -17,6 +17,7 @@ from queues.core.dead_letters import ALREADY_APPLIED
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import move_with_sql
 from tests.support.runs import (
     dead_letter_messages,
@@ -211,7 +212,7 @@ def test_already_applied_event_is_skipped(handlers, operator, sql):
     fails.clear()
 
     run_id = start_run(operator, scope=Matching(filters=LetterFilter(perspective="totals")))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     drain("wh_perspective_events")
 
     assert item_counts(run_id) == {"skipped": 1}

@@ -12,6 +12,7 @@ from deadletters.recovery import dispatcher, services, store, timeouts
 from deadletters.recovery.plan import Plan
 from queues import NewMessage, send_many
 from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.locking import open_connection, run_concurrently, wait_for_lock_waiter
 from tests.support.rows import move_with_sql
@@ -42,7 +43,7 @@ def test_overlapping_runs_send_each_letter_once(shop):
     users = [create_user(f"user-{n}", "Operators") for n in range(USERS)]
     run_ids = [start_run(user) for user in users]
 
-    run_concurrently(*[lambda: dispatcher.dispatch_runs(20)] * 10)
+    run_concurrently(*[lambda: dispatcher.dispatch_runs(AMPLE_SECONDS)] * 10)
     assert queued_letter_ids() == sorted(DeadLetter.objects.values_list("pk", flat=True))
     for run_id in run_ids:
         run_to_completion(run_id)
@@ -65,7 +66,7 @@ def test_concurrent_dispatchers_send_each_letter_once(shop, operator):
     run_id = start_run(operator, plan=Plan(canary=0, in_flight=7))
 
     for _ in range(20):
-        run_concurrently(*[lambda: dispatcher.dispatch_runs(20)] * 4)
+        run_concurrently(*[lambda: dispatcher.dispatch_runs(AMPLE_SECONDS)] * 4)
         assert len(queued_letter_ids()) <= 7
         drain_inbox()
 
@@ -97,9 +98,9 @@ def test_stop_waits_for_the_current_send(shop, operator, monkeypatch):
         wait_for_lock_waiter()
         may_continue.set()
 
-    run_concurrently(lambda: dispatcher.dispatch_runs(20), stop, release)
+    run_concurrently(lambda: dispatcher.dispatch_runs(AMPLE_SECONDS), stop, release)
     monkeypatch.undo()
-    dispatcher.dispatch_runs(5)
+    dispatcher.dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(run_id) == {"sent": 5, "skipped": 15}
     assert len(queued_letter_ids()) == 5
@@ -114,7 +115,7 @@ def test_single_recovery_racing_a_run_sends_once(shop, operator):
     def recover_individually():
         return [recover(dead_letter_id=letter, user=operator).is_sent for letter in letters]
 
-    _, sent_individually = run_concurrently(lambda: dispatcher.dispatch_runs(20), recover_individually)
+    _, sent_individually = run_concurrently(lambda: dispatcher.dispatch_runs(AMPLE_SECONDS), recover_individually)
 
     assert queued_letter_ids() == sorted(letters)
     assert RecoveryItem.objects.filter(state="sent").count() == 10 - sum(sent_individually)
@@ -199,10 +200,10 @@ def test_dispatcher_returns_to_a_run_that_another_process_had_locked(shop, opera
     delays = []
     monkeypatch.setattr(dispatcher, "wake_dispatcher_after", delays.append)
 
-    dispatcher.dispatch_runs(5)
+    dispatcher.dispatch_runs(AMPLE_SECONDS)
     assert not delays
     with open_connection() as other, other.transaction():
         other.execute("SELECT FROM deadletters_recovery_runs FOR UPDATE")
-        dispatcher.dispatch_runs(5)
+        dispatcher.dispatch_runs(AMPLE_SECONDS)
 
     assert len(delays) == 1

@@ -21,6 +21,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.runs import ALL_LETTERS, dead_letter_messages, drain_inbox, item_counts, reason_counts
 
@@ -56,7 +57,7 @@ def start(kind, user, **options):
 
 
 def advance():
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     InboxMessage.objects.update(only_generation=None)
     drain_inbox()
 
@@ -193,7 +194,7 @@ def test_nothing_is_sent_or_edited_while_a_hold_is_being_saved(group, lead, kind
 
     with transaction.atomic():
         change_group(group_id=group.pk, user=lead, changes=HOLD)
-        run_concurrently(lambda: dispatch_runs(5))
+        run_concurrently(lambda: dispatch_runs(AMPLE_SECONDS))
         assert item_counts(run_id) == {"waiting": 6}
 
     assert finish(run_id) == {"skipped": 6}

@@ -15,6 +15,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from queues import Delay, handles
 from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import move_with_sql
 from tests.support.runs import (
     SINGLE_BATCH,
@@ -37,7 +38,7 @@ def test_canary_is_judged_after_all_outcomes(handlers, operator):
     others = InboxMessage.objects.exclude(pk=first.pk)
     others.update(scheduled_for=timezone.now() + timedelta(hours=1))
     drain_inbox()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(run_id) == {"failed_again": 1, "sent": 3, "waiting": 6}
     assert (runs.get_run(run_id).state, runs.get_run(run_id).stop_reason) == (RunState.RUNNING, "")
@@ -61,12 +62,12 @@ def test_delayed_canary_is_replaced(handlers, operator):
     drain_inbox()
     assert item_counts(run_id) == {"recovered": 1, "sent": 1, "waiting": 8}
 
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(run_id) == {"recovered": 1, "sent": 2, "waiting": 7}
     assert RecoveryItem.objects.filter(run=run_id, is_canary=True).count() == 3
     drain_inbox()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert item_counts(run_id) == {"recovered": 2, "sent": 8}
 
 
@@ -81,7 +82,7 @@ def test_timeout_lifts_the_build_restriction(work, sql):
         group_id=uuid4(),
         generation="b-9",
     )
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     work.drain()
     assert (work.row(work_id)["only_generation"], work.payloads, item_counts(run_id)) == ("b-9", [], {"sent": 1})
     sql("UPDATE deadletters_recovery_items SET deadline_at = now() - interval '1 second'")

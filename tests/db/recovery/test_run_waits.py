@@ -20,6 +20,7 @@ from deadletters.web.recovery.forms import PRESETS
 from queues import Delay
 from queues.models import InboxMessage, SourcePause
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.runs import (
@@ -60,13 +61,13 @@ def find_lost(sql):
 
 def pass_time(seconds):
     RecoveryItem.objects.update(sent_at=F("sent_at") - timedelta(seconds=seconds))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
 
 def advance(rounds=1):
     for _ in range(rounds):
         drain_inbox()
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
 
 
 def get_kind(run_id):
@@ -144,7 +145,7 @@ def test_restart_shrinks_the_window_and_forgets_failures(start, shop):
     drain_inbox()
 
     store.update_run(run_id, restarted_at=Now())
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(run_id) == {"recovered": 2, "failed_again": 8, "sent": 2, "waiting": 8}
 
@@ -213,7 +214,7 @@ def test_observation_of_unconfirmed_canaries_can_be_ended(settings, operator, mi
     assert get_kind(run_id) == kind
 
     services.end_wait(user=operator, run_id=run_id)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(run_id) == {"redelivered": 1, "sent": 1}
 
@@ -234,7 +235,7 @@ def test_start_time_can_be_brought_forward(start, operator):
     assert get_kind(run_id) == "start"
 
     services.end_wait(user=operator, run_id=run_id)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert item_counts(run_id) == {"sent": 1}
 
@@ -265,7 +266,7 @@ def test_patched_run_waits_for_the_letter_in_flight_of_its_stream(shop, lead):
     run_id = services.prepare(user=lead, scope=ALL_LETTERS)
     services.set_patch(user=lead, run_id=run_id, patch=Patch('[{"op": "replace", "path": "", "value": 9}]'))
     services.start(user=lead, run_id=run_id, plan=Plan(canary=0))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert get_kind(run_id) == "outcomes"
 

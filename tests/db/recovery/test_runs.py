@@ -20,6 +20,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from queues import Delay, handles
 from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.rows import move_with_sql, send_numbers
 from tests.support.runs import (
@@ -106,7 +107,7 @@ def test_window_grows_after_the_canary(shop, operator):
     run_id = start_run(operator, plan=Plan(canary=2, ramp=3))
     sizes = []
     for _ in range(12):
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         sizes.append(runs.count_items(run_id)["sent"])
         drain_inbox()
 
@@ -142,7 +143,7 @@ def test_delay_extends_the_item_deadline(handlers, operator):
     fixed.append(True)
     run_id = start_run(operator, plan=Plan(canary=2, ramp=0))
     for _ in range(8):
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         drain_inbox()
 
     assert item_counts(run_id) == {"recovered": 8, "sent": 2}
@@ -192,7 +193,7 @@ def test_pause_and_resume(shop, operator):
     run_id = start_and_dispatch(operator, Plan(canary=2, ramp=0, in_flight=2))
     services.pause(user=operator, run_id=run_id)
     drain_inbox()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert item_counts(run_id) == {"recovered": 2, "waiting": 4}
 
     services.resume(user=operator, run_id=run_id)

@@ -27,6 +27,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.next_retry import get_next_retry
 from queues.core.registry import handles
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 
@@ -40,7 +41,7 @@ def test_due_letters_are_recovered_in_one_run(handlers):
     letters = [create_due_letter(message_type="test.N") for _ in range(3)]
 
     assert scan() == 3
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     drain("wh_inbox")
 
     assert scheduled_letter_ids() == [id_set(*letters)]
@@ -133,7 +134,7 @@ def test_retry_now_bypasses_the_policy(operator, fields):
     )
 
     scan()
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert scheduled_letter_ids() == [id_set(letter)]
     assert refreshed(letter).recovery_status == RecoveryStatus.RECOVERING
@@ -232,7 +233,7 @@ def test_skipped_letter_is_checked_again_later():
     insert_row("wh_inbox", message_id=letter.source_id)
 
     scan()
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     item = RecoveryItem.objects.get()
     assert item.state == "skipped"

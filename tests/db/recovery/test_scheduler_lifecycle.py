@@ -12,6 +12,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal
 from queues.core.registry import handles
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import send_numbers
 from tests.support.scheduling import scan
 
@@ -34,7 +35,7 @@ def broken(handlers: Any) -> dict[str, Any]:
 def run_scheduler() -> DeadLetter:
     """Scan, dispatch and drain once, and return the letter."""
     scan()
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     drain("wh_inbox")
     return DeadLetter.objects.get()
 

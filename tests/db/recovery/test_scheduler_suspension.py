@@ -14,6 +14,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.registry import handles
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.html import get_text
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
@@ -119,7 +120,7 @@ def test_failure_loop_suspends_the_scheduler(handlers):
         advance_one_minute()
         DeadLetter.objects.exclude(pk=old.pk).update(next_recovery_at=timezone.now())
         scan()
-        dispatch_runs(30)
+        dispatch_runs(AMPLE_SECONDS)
         drain("wh_inbox")
 
     assert [run.recent_failure_count for run in RecoveryRun.objects.order_by("created_at")] == [0, 1, 1, 1]
@@ -153,7 +154,7 @@ def test_suspension_depends_on_the_outcomes_of_the_recoveries(source, state, is_
     for _ in range(4):
         create_due_letter(dead_lettered_at=timezone.now(), failure_reason=5)
         scan()
-        dispatch_runs(30)
+        dispatch_runs(AMPLE_SECONDS)
         advance_one_minute()
     RecoveryRun.objects.update(sources=[source])
     RecoveryItem.objects.update(state=state)
@@ -171,7 +172,7 @@ def test_redelivery_without_a_receipt_fails_only_if_its_message_returns(settings
         letter = connector.add(body=body.encode())
         DeadLetter.objects.filter(pk=letter.pk).update(next_recovery_at=timezone.now())
         scan()
-        dispatch_runs(30)
+        dispatch_runs(AMPLE_SECONDS)
         drain("wh_outbox")
         for _ in range(minutes):
             advance_one_minute()

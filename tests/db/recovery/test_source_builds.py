@@ -26,6 +26,7 @@ from deadletters.recovery import builds, services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import build_retries
 from deadletters.reports.overview import get_latest_builds
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.claims import report_worker
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
 from tests.support.factories import create_user
@@ -62,7 +63,7 @@ def start_retries():
     """Check the builds, and return the sources of the letters that have been sent."""
     builds.check()
     RecoveryRun.objects.update(starts_at=Now())
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     return sorted(DeadLetter.objects.filter(recoveries_total__gt=0).values_list("source_table", flat=True))
 
 

@@ -11,6 +11,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_run
 from queues import Terminal
 from queues.models import Stream, StreamBlock
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts, reason_counts, start_run
 from tests.support.sources import DESTINATION, QUEUES, create_driver
@@ -104,7 +105,7 @@ def test_unblocking_a_stream_removes_all_its_blocks(source, sql):
 def test_run_recovers_a_blocked_stream_in_one_dispatch(source, operator):
     run_id = start_run(operator, Letters(ids=create_stream(source, length=5, moved=[2, 3, 4])))
 
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     source.drain()
 
     assert source.payloads == [1, 2, 3, 4, 5]
@@ -119,7 +120,7 @@ def test_run_recovers_an_unblocked_stream_in_one_dispatch(work, operator):
     fail_on(work)
     run_id = start_run(operator, Letters(ids=list(DeadLetter.objects.values_list("pk", flat=True))))
 
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     work.drain()
 
     assert work.payloads == [1, 2, 3]
@@ -131,9 +132,9 @@ def test_letters_behind_a_repeated_failure_are_skipped(source, operator):
     fail_on(source, 1)
     run_id = start_run(operator, Letters(ids=letters), Plan(canary=0, in_flight=3))
 
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     source.drain()
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert source.payloads == [1]
     assert (get_run(run_id).state, reason_counts(run_id)) == (RunState.FINISHED, {"stream_blocked": 3})
@@ -143,7 +144,7 @@ def test_letters_behind_a_repeated_failure_are_skipped(source, operator):
 
     fail_on(source)
     start_run(operator, Letters(ids=letters))
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     source.drain()
     assert source.payloads == [1, 2, 3, 4, 5]
 
@@ -151,7 +152,7 @@ def test_letters_behind_a_repeated_failure_are_skipped(source, operator):
 def test_sweep_withdraws_blocked_items_of_a_stopped_run(source, operator):
     run_id = start_run(operator, Letters(ids=create_stream(source, length=2, moved=[2])))
     fail_on(source, 1)
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     services.stop(user=operator, run_id=run_id)
     source.drain()
 

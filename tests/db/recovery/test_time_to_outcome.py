@@ -12,6 +12,7 @@ from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_run
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.rows import move_with_sql
 from tests.support.runs import start_run
 from tests.support.sources import always_fail
@@ -30,9 +31,9 @@ def test_run_stops_after_one_attempt_per_canary(work, operator):
     work.side_effect = always_fail
     run_id = start_run(operator, Letters(ids=letter_ids), Plan(canary=2))
 
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     work.drain()
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert (get_run(run_id).stop_reason, len(work.calls), work.rows()) == ("canary_failed", 2, [])
 
@@ -42,7 +43,7 @@ def test_failed_canary_keeps_its_attempt_limit(work, operator, max_attempts):
     letter_id = move_with_sql(work.put(max_attempts=max_attempts), source=work.source)
     work.side_effect = always_fail
     start_run(operator, Letters(ids=[letter_id]), Plan())
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
     work.drain()
 
     recover(letter_id, "ann")
@@ -67,7 +68,7 @@ def test_undrained_single_recovery_times_out(work):
 
 def test_undrained_run_letter_is_held_after_its_item_times_out(work, operator):
     start_run(operator, Letters(ids=[move_with_sql(work.put(), source=work.source)]))
-    dispatch_runs(30)
+    dispatch_runs(AMPLE_SECONDS)
 
     for status in (RecoveryStatus.RECOVERING, RecoveryStatus.HELD):
         advance_two_hours()

@@ -111,7 +111,6 @@ def test_scan_ends_although_a_search_entry_has_no_letter():
 
 
 def test_scan_gives_way_to_due_messages_and_asks_to_continue(handlers, monkeypatch):
-    monkeypatch.setattr(tasks, "SCAN_SECONDS", 600)
     monkeypatch.setattr(tasks, "SCAN_STEP_SECONDS", 0)
     handles("test.Order")(lambda message: None)
     create_rule()

@@ -12,6 +12,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries.runs import get_run
 from deadletters.recovery.waits import get_wait
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.runs import item_counts, start_run
 from tests.support.workers import eventually
@@ -31,7 +32,7 @@ def test_six_letters_are_recovered_by_a_run_with_canaries_in_a_project_with_sent
     run_id = start_run(create_user("lea", "Leads"), Matching(filters=LetterFilter(type="fail")), Plan(canary=2))
 
     def has_ended():
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         deployment.call("publish_recoveries")
         return get_run(run_id).state in (RunState.FINISHED, RunState.STOPPED)
 
@@ -53,7 +54,7 @@ def test_run_continues_past_the_tasks_of_a_killed_worker_and_shows_that_it_waits
     run_id = start_run(user, Matching(filters=LetterFilter(type="fail")), Plan())
 
     def advance():
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         deployment.call("publish_recoveries")
         return item_counts(run_id)
 
@@ -106,7 +107,7 @@ def test_identical_calls_do_not_overlap(deploy, setup):
     run_id = start_run(create_user("lea", "Leads"), Matching(filters=LetterFilter(type="fail")), Plan())
 
     def advance():
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         if not setup.is_remote:
             deployment.call("publish_recoveries")
         return item_counts(run_id)

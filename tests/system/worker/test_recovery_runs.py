@@ -13,6 +13,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues import NewMessage, send, send_many
 from queues.models import ServiceInstance
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user
 from tests.support.rows import move_with_sql
 from tests.support.runs import item_counts
@@ -98,7 +99,7 @@ def test_retried_message_is_only_handled_by_the_new_build(shop):
     move_with_sql(send("test.Good", "retried").message_id)
     drain_on_build(shop, NEW_BUILD)
     assert builds.check() == 1
-    dispatch_runs(seconds=30)
+    dispatch_runs(AMPLE_SECONDS)
 
     drain_on_build(shop, OLD_BUILD)
     assert shop.starts() == []

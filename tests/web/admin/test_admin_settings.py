@@ -10,6 +10,7 @@ from deadletters.models import LegalHold, OperatorAction, PolicyUpdateJob, Recov
 from deadletters.policies import apply
 from queues.models import SourcePause
 from tests.support.admin_rows import admin_url
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import MemoryConnector
 from tests.support.factories import NOON, create_letter, create_user
 from tests.support.html import get_text, select, select_one
@@ -290,7 +291,7 @@ def test_saving_policy_updates_existing_letters(staff_client):
     action = last_action()
     assert (action.before["exhausted_action"], action.after["exhausted_action"]) == ("hold", "give_up")
     assert action.after["letters"] == {"counts": {"due": 1, "given_up": 1}, "complete": True}
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
     exhausted.refresh_from_db()
     retryable.refresh_from_db()
     assert (exhausted.recovery_status, retryable.recovery_status) == (4, 0)
@@ -318,7 +319,7 @@ def test_policy_deletion_is_simulated_and_applied(staff_client):
 
     assert confirmation.context["simulation"].as_json()["counts"] == last_action().after["letters"]["counts"]
     assert last_action().after["letters"]["counts"] == {"manual": 1}
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
     letter.refresh_from_db()
     assert letter.next_recovery_at is None
 
@@ -377,7 +378,7 @@ def test_opting_in_schedules_the_existing_letters_of_a_source(staff_client):
     scope = {"source": "shop", "message_type": "mail.*", "cause": "imported"}
 
     staff_client.post(admin_url(RecoveryPolicy, "add"), {**NEW_POLICY, **scope, "is_automatic": "on"})
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
     assert scope.items() <= last_action().after.items()
     assert last_action().after["letters"]["counts"] == {"later": 1}

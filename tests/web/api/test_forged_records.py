@@ -29,6 +29,7 @@ from queues.db import fetch_value
 from queues.models import OutboxMessage
 from tests.support import shell
 from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import get_text, select
@@ -135,9 +136,9 @@ def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lea):
     assert recover_by_policy(letter) == "linked_task"
 
     change = PolicyChange(before=None, after=allow("billing.*"))
-    assert simulate(change, seconds=60).counts == {Effect.LATER: 1}
+    assert simulate(change).counts == {Effect.LATER: 1}
     apply_change(change)
-    process_updates(seconds=60)
+    process_updates(seconds=AMPLE_SECONDS)
     assert refreshed(letter).next_recovery_at
     assert recover_by_policy(letter) == "sent"
 

@@ -17,6 +17,7 @@ from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.models import OutboxMessage
 from queues.testing import drain
 from tests.support.api import WEBHOOK_SECRET
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.launcher import get_free_port
 from tests.support.runs import drain_inbox
 
@@ -117,7 +118,7 @@ def test_run_continues_after_confirmed_canaries(api, reporter, webhook):
     api.post(f"runs/{run_id}/start/", {"plan": {"canary": 1}})
 
     for number in range(2):
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         drain("wh_outbox")
         assert len(webhook.messages) == number + 1
         reporter.post("receipts/", {"token": webhook.messages[-1]["token"]})

@@ -21,6 +21,7 @@ from deadletters.recovery.preview import build_preview
 from queues.db import fetch_all
 from queues.models import OutboxMessage, SourcePause
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_run
 from tests.support.locking import run_concurrently
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
@@ -278,7 +279,7 @@ def test_recovery_times_out_and_warns_only_if_a_worker_had_it(worker, letter, is
 def test_late_receipt_counts_for_a_canary_whose_claim_has_expired(worker, colleague, operator):
     worker.send(failure(), failure(id="task-2"))
     start_run(operator, Matching(filters=LetterFilter(status="open")), replace(SINGLE_BATCH, canary=1))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     (recovery,) = worker.claim()
     pass_time(LEASE, colleague)
 

@@ -49,8 +49,7 @@ def test_every_post_endpoint_is_covered(root):
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("name", REQUEST_BUILDERS)
-def test_action_is_audited_with_its_user(root, name, monkeypatch):
-    monkeypatch.setattr("deadletters.erasure.services.REQUEST_SECONDS", 60)
+def test_action_is_audited_with_its_user(root, name):
     (url, data), before = prepare_request(root, name)
     checksums = table_checksums()
 

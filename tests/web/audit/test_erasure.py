@@ -138,7 +138,7 @@ def test_older_entries_are_counted_and_the_admin_history_is_erased(operator):
     content_type = ContentType.objects.get_for_model(AlertRule)
     LogEntry.objects.create(user=operator, content_type=content_type, object_repr=ANN, action_flag=CHANGE)
 
-    report = erase_subject(user=SystemUser(), subject_type="customer", subject_id=ANN, reason="request", seconds=60)
+    report = erase_subject(user=SystemUser(), subject_type="customer", subject_id=ANN, reason="request")
 
     assert [kept.count for kept in report.kept if kept.code == "audit_log"] == [3]
     assert ANN not in dump("django_admin_log")

@@ -19,6 +19,7 @@ from queues import handles, periodic, schedule
 from queues.drainer import drain_inline
 from queues.models import DueWork, ServiceInstance
 from tests.support.access_table import ACCESS_RULES
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX, get_text, select
@@ -121,12 +122,12 @@ def watch(page):
 def test_run_that_another_session_has_locked_is_overdue(page, old_run):
     with open_connection() as vanished:
         vanished.execute("SELECT FROM deadletters_recovery_runs FOR UPDATE")
-        dispatcher.dispatch_runs(5)
+        dispatcher.dispatch_runs(AMPLE_SECONDS)
 
         assert watch(page) == (["stalled"], {"recovery"})
         assert str(old_run["run_id"]) in get_text(page.get("/runs/"), "#overdue")
 
-    dispatcher.dispatch_runs(5)
+    dispatcher.dispatch_runs(AMPLE_SECONDS)
     assert watch(page) == ON_TIME
 
 

@@ -15,6 +15,7 @@ from deadletters.models import AlertRule, DeadLetter, GroupFingerprint, Recovery
 from deadletters.policies import apply
 from deadletters.recovery.dispatcher import dispatch_runs
 from tests.support.admin_rows import admin_url
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, get_links, get_text, select
 from tests.support.protocol import RemoteWorker
@@ -55,13 +56,13 @@ def test_prefilled_policy_recovers_the_open_letters_and_the_next_failure(lead):
 
     assert lead.post(url, get_form_data(lead.get(url), FORM)).status_code == 302
 
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
     second = worker.fail(id="second", **TIME_LIMIT)
     rollup.roll_up()
     assert [bool(refreshed(letter).next_recovery_at) for letter in (first, second, *others)] == [1, 1, 0, 0]
     DeadLetter.objects.exclude(next_recovery_at=None).update(next_recovery_at=timezone.now() - timedelta(minutes=1))
     scan()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     assert {recovery["id"] for recovery in worker.claim()} == {"first", "second"}
 
 
@@ -71,7 +72,7 @@ def test_prefilled_policy_matches_a_letter_of_a_queue(lead, fields):
     url = get_offers(lead, letter)[0]
 
     lead.post(url, get_form_data(lead.get(url), FORM))
-    apply.process_updates(seconds=60)
+    apply.process_updates(seconds=AMPLE_SECONDS)
 
     assert refreshed(letter).next_recovery_at
 

@@ -31,6 +31,7 @@ from deadletters.subjects import scan
 from deadletters.subjects.fields import guess_subject_type
 from queues import periodic
 from tests.support.admin_rows import admin_url
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_text, select, select_one
@@ -176,7 +177,7 @@ def test_masked_values_never_become_subjects(settings):
 
 def test_erased_subject_comes_back_only_with_a_new_letter(lead):
     old, other = create_letter(), create_letter(payload='{"order_id": 7}')
-    report = erase_subject(user=lead, subject_type="order", subject_id="42", reason="request", seconds=60)
+    report = erase_subject(user=lead, subject_type="order", subject_id="42", reason="request")
     assert report.state == "finished"
     new = create_letter(dead_lettered_at=timezone.now())
 
@@ -193,7 +194,7 @@ def test_erasure_finds_the_letters_of_a_rule(lead):
     add_rule()
     rollup.roll_up()
 
-    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request", seconds=60)
+    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request")
 
     assert not DeadLetter.objects.exists()
 
@@ -202,7 +203,7 @@ def test_erasure_finds_a_letter_that_is_not_indexed_yet(lead):
     add_rule()
     create_letter()
 
-    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request", seconds=60)
+    erase_subject(user=lead, subject_type="order", subject_id="42", reason="request")
 
     assert not DeadLetter.objects.exists()
 
@@ -247,10 +248,10 @@ def test_deletion_waits_for_a_rule_that_may_bring_letters_under_a_legal_hold(set
     LegalHold.objects.create(subject_type="order", subject_id="42", reason="audit", placed_by="lea")
     SubjectRule.objects.create(**RULE)
 
-    list(retention.delete_expired(seconds=60))
+    list(retention.delete_expired(seconds=AMPLE_SECONDS))
     assert purge_letters(user=create_user("purger", "Leads"), dead_letter_ids=[held.pk], reason="tidy").purged == 0
     scan.continue_scan()
-    list(retention.delete_expired(seconds=60))
+    list(retention.delete_expired(seconds=AMPLE_SECONDS))
 
     assert list(DeadLetter.objects.all()) == [held]
 

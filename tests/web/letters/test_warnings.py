@@ -36,6 +36,7 @@ from queues.testing import drain
 from tests.support import shell
 from tests.support.admin_rows import admin_url
 from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.html import get_form_data, get_text, select
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, reason_counts
@@ -63,7 +64,7 @@ def shows_warning(text):
 
 
 def is_sent():
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     return OutboxMessage.objects.exists()
 
 

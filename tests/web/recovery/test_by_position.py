@@ -15,6 +15,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from tests.support import shell
 from tests.support.api import APIClient, get_invalid_fields
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.html import get_form_data, get_text, select
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
 from tests.support.urls import get_url
@@ -82,7 +83,7 @@ def test_recovery_by_position_is_audited_and_applies_once(client, worker, operat
         APIClient("Operators").post(f"runs/{run.pk}/start/", {"plan": {"by_position": True}})
     else:
         shell.run("recover", str(letter.pk), "--yes", "--by-position")
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     (recovery,) = worker.claim()
     assert PARAMETERS_HEADER not in recovery["headers"]
@@ -120,7 +121,7 @@ def test_run_sends_by_position_the_letters_with_the_signature_of_a_refusal(clien
     client.post(get_url("run_start", run), data)
     has_names = {}
     for _ in ids:  # One at a time, because sending the first letter removes its refusal.
-        dispatch_runs(5)
+        dispatch_runs(AMPLE_SECONDS)
         for each in (worker, other_worker):
             for recovery in each.claim():
                 has_names[recovery["id"]] = PARAMETERS_HEADER in recovery["headers"]
@@ -137,7 +138,7 @@ def test_run_does_not_override_a_refusal_that_is_newer_than_its_selection(worker
     refuse(worker, operator, letters[0])
 
     services.start(user=operator, run_id=run_id, plan=Plan(by_position=True))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert [(each["id"], PARAMETERS_HEADER in each["headers"]) for each in worker.claim()] == [("same", True)]
 

@@ -14,6 +14,7 @@ from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.models import OutboxMessage
 from tests.support.api import APIClient, get_invalid_fields
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import build_message, configure_memory_connector
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, get_text, select
@@ -114,7 +115,7 @@ def test_nothing_goes_to_another_queue_than_was_shown(configure, page, operator)
 
     url = get_url("letter_recover", single)
     assert page.post(url, get_form_data(response, f"form[action='{url}']")).status_code == 409
-    dispatch_runs(10)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert (get_sent(), reason_counts(run_id)) == ([], {"changed": 1})
 
@@ -148,7 +149,7 @@ def test_choice_for_a_run_reaches_only_the_letters_that_it_sends(configure, clie
     with pytest.raises(PermissionDenied):
         runs.start(user=operator, run_id=run.pk, plan=SINGLE_BATCH)
     runs.start(user=lea, run_id=run.pk, plan=SINGLE_BATCH)
-    dispatch_runs(10)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert (get_sent(), reason_counts(run.pk)) == (["big", "big"], {"no_destination": 1, "held": 1})
     assert DeadLetter.objects.get(recovery_status=RecoveryStatus.HELD).destination == "shipping"
@@ -180,7 +181,7 @@ def test_command_refuses_an_unknown_queue_and_a_user_who_may_not_edit(configure,
     assert (get_sent(), RecoveryRun.objects.count()) == ([], 0)
 
     call_command(*arguments, "--to", "big", "--as", "lea")
-    dispatch_runs(10)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert get_sent() == ["big"] * count
 

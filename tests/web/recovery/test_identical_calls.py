@@ -31,6 +31,7 @@ from queues.core.payloads import encode_bytes
 from queues.db import execute
 from tests.support import shell, waiting
 from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, select
@@ -71,7 +72,7 @@ def add(worker, task_ids, **fields):
 
 
 def publish(worker):
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     recoveries = worker.claim()
     for recovery in recoveries:
         worker.send(acknowledgement(recovery))
@@ -287,7 +288,7 @@ def test_the_newest_can_be_a_slow_probe(worker, operator):
     (recovery,) = publish(worker)
     waiting.pass_time(timedelta(minutes=20))
     timeouts.sweep()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     worker.send(receipt(recovery["token"]))
 
@@ -315,7 +316,7 @@ def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_probe(worke
     worker.send(receipt(publish(worker)[0]["token"]))
     tokens = {recovery["id"]: recovery["token"] for recovery in publish(worker)}
     worker.send(failure(**task("x", args=[1]), token=tokens["x"]))
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     triage(DeadLetter.objects.get(origin__identity="x"), "give_up")
 
     waiting.pass_time(timedelta(hours=2))
@@ -329,7 +330,7 @@ def test_a_run_that_waits_again_does_not_keep_letters_that_it_cannot_probe(worke
 def test_no_call_follows_one_that_may_have_been_published(worker, operator, outcome, rounds):
     add(worker, "ab")
     run_id = start_run(operator, LETTERS)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     worker.send(acknowledgement(worker.claim()[0], outcome, error="No answer"))
     pass_time(600, worker)
     worker.claim()

@@ -15,6 +15,7 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from tests.support import shell
 from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.html import get_form_data, select
 from tests.support.protocol import RemoteWorker, acknowledgement, failure
 from tests.support.runs import item_counts, start_run
@@ -33,7 +34,7 @@ def worker(db):
 def fail_recoveries(worker, **fields):
     """Let the run take its next step, fail the recoveries that it sends, and return them."""
     RecoveryRun.objects.exclude(next_probe_at=None).update(next_probe_at=Now())
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     recoveries = worker.claim()
     for recovery in recoveries:
         worker.send(acknowledgement(recovery), failure(id=recovery["id"], token=recovery["token"], **fields))

@@ -14,6 +14,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.web.common.selection import SELECTED
 from deadletters.web.recovery import forms, views
 from queues.models import InboxMessage
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 from tests.support.urls import get_url
@@ -66,7 +67,7 @@ def test_filter_creates_a_run_of_the_unrecovered_matches_and_sends_nothing(page)
     create_letter()
 
     run = create(page, "type=billing.Charge&size=25")
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert (run.awaits_start, get_letter_ids(run)) == (True, {wanted.pk})
     assert not InboxMessage.objects.exists()
@@ -123,7 +124,7 @@ def test_large_selection_is_prepared_by_a_worker_while_the_page_polls(page, monk
     assert not run.items.exists()
     assert not select(response, START_FORM)
 
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     poll = page.get(select_one(response, "#run")["hx-get"], headers=HTMX | {"X-Version": response.context["version"]})
 
     assert poll["HX-Redirect"] == run.get_absolute_url()
@@ -190,7 +191,7 @@ def test_default_start_sends_only_the_canary(page):
     run = create_run([create_letter() for _ in range(services.CONFIRM_ABOVE + 1)])
 
     assert start(page, run)["Location"] == run.get_absolute_url()
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert (run.plan, InboxMessage.objects.count()) == (Plan().as_json(), Plan().canary)
 
@@ -274,7 +275,7 @@ def test_overlapping_runs_send_each_letter_once(page):
     for run in (create_run(letters), create_run(letters)):
         start(page, run)
 
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert InboxMessage.objects.count() == 2
     skipped = RecoveryRun.objects.filter(items__state=ItemState.SKIPPED).distinct().get()
@@ -286,7 +287,7 @@ def test_discard_ends_the_run_and_leaves_its_letters(page, state):
     run = create_run([create_letter()], state=state)
 
     page.post(get_url("run_action", run), {"action": "discard"})
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert RecoveryRun.objects.get().state == RunState.STOPPED
     assert DeadLetter.objects.get().recovery_status == Status.PENDING
@@ -319,7 +320,7 @@ def test_saved_patch_is_reviewed_and_applied(lead_page, run):
     assert select(lead_page.get(run.get_absolute_url()), "#dry-run ins")
 
     start(lead_page, run)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
 
     assert InboxMessage.objects.count() == 3
     assert all('"43"' in message.event_data for message in InboxMessage.objects.all())

@@ -16,11 +16,6 @@ ORDER = [("order", "42")]
 URL = "/subject/erase?type=order&id=42"
 
 
-@pytest.fixture(autouse=True)
-def no_deadline(monkeypatch):
-    monkeypatch.setattr(services, "REQUEST_SECONDS", 60)
-
-
 @pytest.fixture
 def lead(signed_in):
     return signed_in(create_user("lea", "Leads"))

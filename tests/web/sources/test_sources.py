@@ -15,6 +15,7 @@ from deadletters.models import ConnectorState, FailureGroup
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Subject
 from queues.testing import drain
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
 from tests.support.factories import create_user
 from tests.support.html import get_links, get_text, select, select_one
@@ -152,7 +153,7 @@ def test_connectors_warning_is_shown_until_the_letter_is_recovered(client, lea, 
 def test_search_finds_an_imported_letter(client, lea, memory, stack):
     letter = memory.add(failure=Failure.from_stored(f"{stack}KeyError: zebra", None))
     memory.add()
-    update_index(60)
+    update_index(seconds=AMPLE_SECONDS)
 
     page = client.get(get_url("letter_list"), {"search": "source:memory zebra"}, follow=True)
 
@@ -163,9 +164,9 @@ def test_search_finds_an_imported_letter(client, lea, memory, stack):
 def test_every_page_shows_a_redelivered_letter_as_unconfirmed(client, lea, memory):
     letter = memory.add(failure=Failure(message="ValueError", subjects=(Subject("order", "42"),)))
     run_id = start_run(lea)
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     drain("wh_outbox")
-    dispatch_runs(5)
+    dispatch_runs(AMPLE_SECONDS)
     update_groups()
 
     for url in (

@@ -1,0 +1,67 @@
+"""Lift the product's time budgets, so that the result of a test does not depend on the speed of the machine.
+
+A time budget is the time after which the product leaves work unfinished. A test that is about one sets it again.
+Other processes keep their budgets and resume their work, so tests wait for them with `eventually`.
+"""
+
+from dataclasses import dataclass
+
+import pytest
+
+from deadletters import conf as dashboard_settings
+from queues import conf as queue_settings
+
+AMPLE_SECONDS = 600
+"""A budget that no test uses up, because the test would time out first."""
+
+_BUDGETS = (
+    "deadletters.admin.policy_terms.COUNT_SECONDS",
+    "deadletters.connectors.celery.running.LOST_TASKS_SECONDS",
+    "deadletters.connectors.remote.batches.TIMEOUT_SECONDS",
+    "deadletters.erasure.services.REQUEST_SECONDS",
+    "deadletters.groups.queries.message_types.SEARCH_SECONDS",
+    "deadletters.groups.refingerprint.CHECK_SECONDS",
+    "deadletters.groups.refingerprint.REFINGERPRINT_SECONDS",
+    "deadletters.groups.rollup.DESCRIBE_SECONDS",
+    "deadletters.letters.queries.rows.MASKING_SECONDS",
+    "deadletters.letters.store.COUNTS_TIMEOUT_SECONDS",
+    "deadletters.payloads.secrets.PAGE_SECONDS",
+    "deadletters.policies.simulate.SIMULATE_SECONDS",
+    "deadletters.recovery.duplicates.LOCK_TIMEOUT_SECONDS",
+    "deadletters.recovery.missing_handlers.QUERY_TIMEOUT_SECONDS",
+    "deadletters.recovery.patching.DRY_RUN_SECONDS",
+    "deadletters.recovery.patching.LOCK_TIMEOUT_SECONDS",
+    "deadletters.recovery.patching.STEP_SECONDS",
+    "deadletters.recovery.preview.SECTION_TIMEOUT_SECONDS",
+    "deadletters.recovery.scheduler.RUN_LOCK_SECONDS",
+    "deadletters.recovery.snapshot.TIMEOUT_SECONDS",
+    "deadletters.reports.subject_detail.PAGE_SECONDS",
+    "deadletters.subjects.fields.SAMPLE_SECONDS",
+    "deadletters.subjects.holds.RULE_SECONDS",
+    "deadletters.subjects.scan.ARRIVAL_SECONDS",
+    "deadletters.tasks.INDEX_SECONDS",
+    "deadletters.tasks.SCAN_SECONDS",
+    "deadletters.tasks.SCAN_STEP_SECONDS",
+    "queues.core.tuning.RELEASE_UNSTARTED_SECONDS",
+)
+
+
+# These change the defaults, because many tests replace the whole of DEADLETTERS or QUEUES.
+@dataclass(frozen=True, kw_only=True)
+class _DashboardSettings(dashboard_settings.Conf):
+    section_timeout_seconds: float = dashboard_settings.MAX_SECTION_TIMEOUT_SECONDS
+    page_timeout_seconds: float = dashboard_settings.MAX_PAGE_TIMEOUT_SECONDS
+
+
+@dataclass(frozen=True, kw_only=True)
+class _QueueSettings(queue_settings.QueueSettings):
+    drain_seconds: float = AMPLE_SECONDS
+
+
+def lift_budgets(patch: pytest.MonkeyPatch) -> None:
+    for name in _BUDGETS:
+        patch.setattr(name, AMPLE_SECONDS)
+    patch.setattr(dashboard_settings, "Conf", _DashboardSettings)
+    patch.setattr(queue_settings, "QueueSettings", _QueueSettings)
+    dashboard_settings.conf.cache_clear()
+    queue_settings.conf.cache_clear()
