@@ -7,6 +7,7 @@
 #   bench     Run the benchmarks, or one of them with ONLY=name.
 #   soak      Process 200,000 messages while killing workers.
 #   recovery  Recover 100,000 dead letters.
+#   install   Only install the development tools.
 #   clean     Delete the virtual environments and caches, but not the data directory.
 #
 #   test-celery      Check the guarantees with real Celery workers, in every set-up. Pass pytest options in ARGS.
@@ -14,7 +15,7 @@
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
 .DEFAULT_GOAL := run
-.PHONY: run test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
+.PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
@@ -33,6 +34,8 @@ INSTALLED = .venv/.installed-dev
 
 run: $(RUNNABLE)
 	@$(PY) -m deadletters.standalone run
+
+install: $(INSTALLED)
 
 test: $(INSTALLED)
 	@$(PYTEST) -m "not slow and not exhaustive" $(ARGS); status=$$?; tests/system-packages.sh; exit $$status

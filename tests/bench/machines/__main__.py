@@ -27,13 +27,11 @@ def main() -> None:
     parser = ArgumentParser(prog="python -m tests.bench.machines", description=__doc__)
     parser.add_argument("scenarios", nargs="*", help=f"any of {', '.join(SCENARIOS)} (default: all)")
     parser.add_argument("--timeout", type=int, default=150, help="seconds allowed for each wait (default: 150)")
-    parser.add_argument("--if-possible", action="store_true", help="skip if privileges or programs are missing")
     options = parser.parse_args()
     if unknown := set(options.scenarios).difference(SCENARIOS):
         parser.error(f"unknown scenario: {min(unknown)}")
     if obstacle := find_obstacle():
-        print(f"{'SKIPPED: ' if options.if_possible else ''}The test on several machines {obstacle}", file=sys.stderr)
-        sys.exit(not options.if_possible)
+        sys.exit(f"The test on several machines {obstacle}")
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     failed = [name for name in options.scenarios or SCENARIOS if not run(name, options.timeout)]
