@@ -60,11 +60,7 @@ def bind_call(
                 positions != list(range(len(args))) and any(wrappers)
             ):
                 raise SignatureChanged("A decorator or base class may add or remove arguments.")
-        for name in kwargs:
-            if name in old:
-                _check_keyword(signature, name)
-            if name in keywords:
-                raise SignatureChanged(f'The call has two values for "{name}".')
+        _check_kwargs(signature, kwargs, old, keywords)
         # A wrapper may have supplied these all along. The names of keyword-only parameters are not stored.
         supplied = [name for name in signature.parameters if name in old or name not in new]
         _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied if wrappers else None)
@@ -72,7 +68,8 @@ def bind_call(
         change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
         effect = _describe_positions(task, stored, kwargs)
         raise SignatureChanged(f"The task {task.name} {change}. {error}{effect}") from None
-    values, moved = [args[index] for index in positions], {name: args[index] for name, index in keywords.items()}
+    values = [args[index] for index in positions]
+    moved = {name: args[index] for name, index in keywords.items()}
     # A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
     for name, parameter in list(signature.parameters.items())[len(values) :]:
         has_value = name in moved or (name not in kwargs and type(parameter.default) in _PLAIN_TYPES)
@@ -167,6 +164,15 @@ def _arrange(
     for name in keywords:
         _check_keyword(signature, name)
     return positions, keywords
+
+
+def _check_kwargs(signature: Signature, kwargs: Mapping[str, Any], old: list[str], moved: Collection[str]) -> None:
+    """Check the call's own keywords. `moved` names the positional arguments that have become keywords."""
+    for name in kwargs:
+        if name in old:
+            _check_keyword(signature, name)
+        if name in moved:
+            raise SignatureChanged(f'The call has two values for "{name}".')
 
 
 def _check_keyword(signature: Signature, name: str) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 from amqp.exceptions import ChannelError
 from celery import Celery
@@ -92,6 +93,31 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
         PublishUnconfirmed: The broker may have the message.
         Unpublishable: The broker has refused the message.
     """
+    body, headers, properties = _restore_message(message, routes, publisher)
+    for number, (exchange, key) in enumerate(routes):
+        try:
+            publisher.send(
+                body,
+                exchange=exchange,
+                routing_key=key,
+                headers=dict(headers),
+                properties=properties,
+                trust_seconds=BURST_SECONDS,
+            )
+        except Exception as error:
+            if number:
+                raise PublishUnconfirmed(f"The task was sent to only some of its queues: {error}") from error
+            if isinstance(error, DestinationMissing):
+                raise Unpublishable(f'There is no queue "{message.destination}" on the broker. {_ADVICE}') from error
+            if isinstance(error, ChannelError | Unpublishable):
+                raise Unpublishable(f"The broker refused the message: {error}. {_ADVICE}") from error
+            raise
+
+
+def _restore_message(
+    message: Redelivery, routes: Sequence[Route], publisher: Publisher
+) -> tuple[bytes, dict[str, Any], dict[str, Any]]:
+    """Return the body, headers and properties to publish."""
     dropped = (*_DROPPED_PROPERTIES, "exchange", "routing_key")
     properties = {name: value for name, value in message.properties.items() if name not in dropped}
     original = properties.pop(ORIGINAL_PROPERTY, {})
@@ -113,25 +139,7 @@ def publish(message: Redelivery, routes: Sequence[Route], publisher: Publisher) 
             body, headers["compression"] = compress(body, compression)
     if not routes[0][0].name and original.get("routing", {}).get("exchange"):
         headers[ROUTING_HEADER] = original["routing"]
-
-    for number, (exchange, key) in enumerate(routes):
-        try:
-            publisher.send(
-                body,
-                exchange=exchange,
-                routing_key=key,
-                headers=dict(headers),
-                properties=properties,
-                trust_seconds=BURST_SECONDS,
-            )
-        except Exception as error:
-            if number:
-                raise PublishUnconfirmed(f"The task was sent to only some of its queues: {error}") from error
-            if isinstance(error, DestinationMissing):
-                raise Unpublishable(f'There is no queue "{message.destination}" on the broker. {_ADVICE}') from error
-            if isinstance(error, ChannelError | Unpublishable):
-                raise Unpublishable(f"The broker refused the message: {error}. {_ADVICE}") from error
-            raise
+    return body, headers, properties
 
 
 def _get_task_id(message: Redelivery) -> str | None:

@@ -149,10 +149,7 @@ class Reporter(threading.Thread):
                 else:
                     return
             else:
-                self.last_success = time.monotonic()
-                if self.problems:
-                    log.warning("Reporting to the dashboard works again.")
-                    self.problems, self.next_heartbeat = {}, 0
+                self.handle_success()
                 if self.capture.wakeup.wait(min(POLL_SECONDS, max(self.next_recovery - time.monotonic(), 0))):
                     self.gather_outcomes()
 
@@ -175,17 +172,7 @@ class Reporter(threading.Thread):
             self.worker.deliveries.collect(self.spool)
         if now >= self.next_heartbeat or self.problems:
             self.send_heartbeat()
-        has_sent_all = True
-        if self.spool.has_records():
-            try:
-                has_sent_all = self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2)
-            except DashboardError:
-                # These need no spool, and a busy dashboard takes them. If they fail too, they are not the cause.
-                with suppress(DashboardError):
-                    self.send_running(counts_failure=False)
-                raise
-            if has_sent_all:
-                self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
+        has_sent_all = self.send_spooled_records(now, has_outcomes=has_outcomes)
         self.send_running()
         if not has_sent_all:  # The acknowledgements of new recoveries would have to wait behind the rest.
             self.capture.wakeup.set()
@@ -205,6 +192,21 @@ class Reporter(threading.Thread):
         elif time.monotonic() >= self.next_recovery:
             self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
         return is_last_pass
+
+    def send_spooled_records(self, now: float, *, has_outcomes: bool) -> bool:
+        """Send records from the spool. Return True if all have been sent."""
+        if not self.spool.has_records():
+            return True
+        try:
+            has_sent_all = self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2)
+        except DashboardError:
+            # These need no spool, and a busy dashboard takes them. If they fail too, they are not the cause.
+            with suppress(DashboardError):
+                self.send_running(counts_failure=False)
+            raise
+        if has_sent_all:
+            self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
+        return has_sent_all
 
     def send_running(self, *, counts_failure: bool = True) -> None:
         """Send the running tasks that are due, without delaying the next heartbeat for long."""
@@ -265,3 +267,9 @@ class Reporter(threading.Thread):
         with suppress(OSError):
             self.spool.sync()
         return problem
+
+    def handle_success(self) -> None:
+        self.last_success = time.monotonic()
+        if self.problems:
+            log.warning("Reporting to the dashboard works again.")
+            self.problems, self.next_heartbeat = {}, 0

@@ -105,11 +105,7 @@ class Options:
     allow_pickle: bool = False
 
     def __post_init__(self) -> None:
-        if not isinstance(self.exclude, list | tuple):
-            raise ValueError("exclude must be a list of task names and exception classes.")  # noqa: TRY004
-        for value in self.exclude:
-            if not isinstance(value, str) and not is_error_class(value):
-                raise ValueError(f"exclude takes task names and exception classes, not {value!r}.")
+        self._check_exclude()
         for name in ("fail_on_logged_error", "broker_aliases"):
             values = getattr(self, name)
             if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
@@ -121,8 +117,16 @@ class Options:
         for name in ("warn_if_temporary", "report_arguments", "report_running", "allow_pickle"):
             if type(getattr(self, name)) is not bool:
                 raise ValueError(f"{name} must be true or false.")
-        if (cap := self.max_worker_deaths) is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
+        cap = self.max_worker_deaths
+        if cap is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
             raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_DEATHS}.")
+
+    def _check_exclude(self) -> None:
+        if not isinstance(self.exclude, list | tuple):
+            raise ValueError("exclude must be a list of task names and exception classes.")  # noqa: TRY004
+        for value in self.exclude:
+            if not isinstance(value, str) and not is_error_class(value):
+                raise ValueError(f"exclude takes task names and exception classes, not {value!r}.")
 
 
 class Capture:

@@ -118,18 +118,12 @@ def _import_batches(
     with closing(connector.fetch(get_cursor(connector))) as batches:
         for batch in batches:
             reported = [*batch.warnings, *(batch.warnings_if_interrupted if was_interrupted else ())]
-            if warnings := [text for text in map(_clean, reported) if text not in result.warnings]:
+            warnings = [text for text in map(_clean, reported) if text not in result.warnings]
+            if warnings:
                 result.warnings += warnings
                 _save_warnings(state, warnings, keep_since=started_at - WARNING_LIFETIME)
             # A batch is stored even if the lease was lost, because returning it to a broker counts as a delivery.
-            with transaction.atomic(durable=True):
-                result.counts += store_records(connector, batch)
-                if batch.cursor is not None:
-                    state.update(cursor=batch.cursor)
-            if batch.acknowledge:
-                batch.acknowledge()
-            if batch.acknowledged_cursor is not None:
-                state.update(cursor=batch.acknowledged_cursor)
+            result.counts += _store_and_acknowledge(connector, state, batch)
             if on_progress:
                 on_progress(len(batch.messages))
             is_incomplete |= batch.is_incomplete
@@ -146,9 +140,26 @@ def _import_batches(
     has_seen_all = connector.imports_exclusively and not result.has_more
     if state.exclude(warnings={}).exists():
         _save_warnings(state, result.warnings, keep_since=None if has_seen_all else started_at - WARNING_LIFETIME)
-    has_backlog = result.has_more or is_incomplete
-    state.update(last_import_at=Now(), has_backlog=has_backlog, **({} if has_backlog else {"caught_up_at": started_at}))
+    if result.has_more or is_incomplete:
+        state.update(last_import_at=Now(), has_backlog=True)
+    else:
+        state.update(last_import_at=Now(), has_backlog=False, caught_up_at=started_at)
     return result
+
+
+def _store_and_acknowledge(
+    connector: Connector, state: QuerySet[ConnectorState], batch: Batch
+) -> Counter[ImportOutcome]:
+    """Commit a batch with its cursor, then acknowledge the batch. Return the number of messages by outcome."""
+    with transaction.atomic(durable=True):
+        counts = store_records(connector, batch)
+        if batch.cursor is not None:
+            state.update(cursor=batch.cursor)
+    if batch.acknowledge:
+        batch.acknowledge()
+    if batch.acknowledged_cursor is not None:
+        state.update(cursor=batch.acknowledged_cursor)
+    return counts
 
 
 @transaction.atomic

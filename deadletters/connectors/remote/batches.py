@@ -10,7 +10,7 @@ from deadletters.common.typed_json import MAX_DEPTH
 from deadletters.connectors.base import ImportedMessage, Receipt, Refusal
 from deadletters.connectors.celery.running import save_running
 from deadletters.connectors.importing.importer import store_records
-from deadletters.connectors.importing.records import build_batch, parse_record, parse_running
+from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
 from deadletters.connectors.importing.storage import try_lock_source
 from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.connector import RemoteConnector
@@ -88,15 +88,20 @@ def store_batch(source: str, texts: list[str], url: str = "") -> list[dict[str, 
             if result["record_id"] in refused:
                 result.update(outcome="refused", detail="the source has too many running records")
     if records:
-        connector, batch = RemoteConnector(source), build_batch(records)
-        with statement_timeout(TIMEOUT_SECONDS):
-            if (batch.messages or batch.successes) and not try_lock_source(connector):
-                raise SourceBusy
-            store_records(connector, batch)
-            claims.end_overtaken(
-                source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt | Refusal)]
-            )
+        _commit_records(source, records)
     return results
+
+
+def _commit_records(source: str, records: list[ParsedRecord]) -> None:
+    """Store records and end the claims that they overtake. Raises `SourceBusy` if the source's lock is taken."""
+    connector, batch = RemoteConnector(source), build_batch(records)
+    with statement_timeout(TIMEOUT_SECONDS):
+        if (batch.messages or batch.successes) and not try_lock_source(connector):
+            raise SourceBusy
+        store_records(connector, batch)
+        claims.end_overtaken(
+            source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt | Refusal)]
+        )
 
 
 def _load(text: str) -> dict[str, Any]:
