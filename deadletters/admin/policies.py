@@ -98,12 +98,7 @@ class PolicyForm(OptimisticLockForm):
             )
             self.add_error("cause", ValidationError(message, code="no_match"))
         if self.cleaned_data["waits_for_canary"] and self.cleaned_data["is_automatic"]:
-            if not source:
-                self.add_error("source", "Choose a source, because only some sources confirm that a probe succeeded.")
-            elif refusal := probes.explain_refusal([source]):
-                self.add_error("waits_for_canary", refusal)
-            if self.cleaned_data.get("max_recoveries") == 0:
-                self.add_error("max_recoveries", "Allow at least one recovery, for when the error has cleared.")
+            self._check_probes(source)
 
     def _check_reason(self, source: str) -> None:
         reason = self.cleaned_data.get("failure_reason")
@@ -114,6 +109,15 @@ class PolicyForm(OptimisticLockForm):
         if not DeadLetter.objects.filter(source_table=source, failure_reason=reason).exists():
             message = "No letter of this source has this reason. Choose another."
             self.add_error("failure_reason", ValidationError(message, code="no_match"))
+
+    def _check_probes(self, source: str | None) -> None:
+        """Check that the policy can send probes while it waits for an error to clear."""
+        if not source:
+            self.add_error("source", "Choose a source, because only some sources confirm that a probe succeeded.")
+        elif refusal := probes.explain_refusal([source]):
+            self.add_error("waits_for_canary", refusal)
+        if self.cleaned_data.get("max_recoveries") == 0:
+            self.add_error("max_recoveries", "Allow at least one recovery, for when the error has cleared.")
 
     def is_valid(self) -> bool:
         is_valid = super().is_valid()

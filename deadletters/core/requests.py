@@ -55,7 +55,6 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
             middleware has consumed (415); or is incomplete or a malformed form (400).
         RequestDataTooBig: The body exceeds the limit.
     """
-    malformed = UnreadableBody(HTTPStatus.BAD_REQUEST, "parse_error", _("The body is incomplete or malformed."))
     try:
         length = int(request.META.get("CONTENT_LENGTH") or 0)
         if max_bytes is None:
@@ -65,34 +64,42 @@ def check_body(request: HttpRequest, content_types: Collection[str], *, max_byte
         is_dropped = not body and _has_unread_body(request)
     except RawPostDataException as error:
         if request.content_type != MULTIPART:
-            raise malformed from error
+            raise _malformed_body() from error
         # A middleware has parsed the form. Django has discarded the bytes, and does not say whether they were complete.
         raise _unsupported_type([name for name in content_types if name != MULTIPART]) from error
     except (ValueError, OSError) as error:  # Django's UnreadablePostError is an OSError.
-        raise malformed from error
+        raise _malformed_body() from error
 
     # Even under ASGI, Django parses a multipart form only if it has a length.
     if is_dropped or (body and not length and request.content_type == MULTIPART):
         message = _("Send the body with a Content-Length header, and not in chunks.")
         raise UnreadableBody(HTTPStatus.LENGTH_REQUIRED, "length_required", message)
     if not 0 <= length <= len(body):
-        raise malformed
+        raise _malformed_body()
     if not body:
         return body
     if request.content_type not in content_types or request.headers.get("Content-Encoding", "identity") != "identity":
         raise _unsupported_type(content_types)
 
-    # Django's form parsers skip what they do not understand.
+    _check_form(request, body)
+    return body
+
+
+def _check_form(request: HttpRequest, body: bytes) -> None:
+    """Refuse a malformed form. Django's form parsers skip what they do not understand."""
     if request.content_type == MULTIPART:
         boundary = (request.content_params or {}).get("boundary", "")
         if not body.rstrip().endswith(f"--{boundary}--".encode(errors="replace")):
-            raise malformed
+            raise _malformed_body()
     elif request.content_type == URLENCODED:
         try:
             parse_qsl(body.decode(), strict_parsing=True, errors="strict")
         except ValueError as error:
-            raise malformed from error
-    return body
+            raise _malformed_body() from error
+
+
+def _malformed_body() -> UnreadableBody:
+    return UnreadableBody(HTTPStatus.BAD_REQUEST, "parse_error", _("The body is incomplete or malformed."))
 
 
 def _unsupported_type(content_types: Collection[str]) -> UnreadableBody:

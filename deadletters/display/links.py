@@ -37,23 +37,26 @@ def find_problems() -> Iterator[str]:
         yield "LINKS must be a list of dictionaries."
         entries = []
     for index, entry in enumerate(entries):
-        name = f"LINKS[{index}]"
-        if not (isinstance(entry, Mapping) and all(isinstance(value, str) and value for value in entry.values())):
-            yield f"{name} must be a dictionary of non-empty strings."
-        elif unknown := [key for key in entry if key not in _KEYS]:
-            yield f"{name} has the unknown key {unknown[0]!r}. Use {', '.join(_KEYS)}."
-        elif "code" in entry and "root" not in entry:
-            yield f'{name} needs "root", the directory of the repository in tracebacks, such as "/app".'
-        else:
-            for kind in _PLACEHOLDERS:
-                if kind in entry and (problem := _check_template(entry[kind], kind)):
-                    yield f"{name}[{kind!r}] {problem}."
+        yield from _find_entry_problems(f"LINKS[{index}]", entry)
     if not isinstance(subjects, Mapping):
         yield "SUBJECT_LINKS must be a dictionary of URL templates by subject type."
         return
     for subject_type, template in subjects.items():
         if problem := _check_template(template, "subject"):
             yield f"SUBJECT_LINKS[{subject_type!r}] {problem}."
+
+
+def _find_entry_problems(name: str, entry: object) -> Iterator[str]:
+    if not (isinstance(entry, Mapping) and all(isinstance(value, str) and value for value in entry.values())):
+        yield f"{name} must be a dictionary of non-empty strings."
+    elif unknown := [key for key in entry if key not in _KEYS]:
+        yield f"{name} has the unknown key {unknown[0]!r}. Use {', '.join(_KEYS)}."
+    elif "code" in entry and "root" not in entry:
+        yield f'{name} needs "root", the directory of the repository in tracebacks, such as "/app".'
+    else:
+        for kind in _PLACEHOLDERS:
+            if kind in entry and (problem := _check_template(entry[kind], kind)):
+                yield f"{name}[{kind!r}] {problem}."
 
 
 def _check_template(template: object, kind: str) -> str:

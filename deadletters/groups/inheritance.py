@@ -4,6 +4,7 @@ The first successor takes over the group, and each further one gets a copy, unle
 take the locks of `regrouping`.
 """
 
+from collections.abc import Iterable
 from copy import copy
 from uuid import uuid4
 
@@ -50,10 +51,7 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
     if merges.exists() and current.count() < MAX_FINGERPRINTS:
         # A user put these letters together, so they stay together, and the merge can still be undone.
         target = source
-        for alias in merges:
-            if alias.snapshot and list(old_key) in alias.snapshot["fingerprints"]:
-                alias.snapshot["fingerprints"].append(new_key)
-                alias.save()
+        _add_to_snapshots(merges, old_key, new_key)
     elif existing and not is_provisional:
         target = existing
     else:
@@ -94,6 +92,14 @@ def replace_group(group: FailureGroup, successor: FailureGroup) -> None:
     successor.last_seen_at = max(successor.last_seen_at, group.last_seen_at)
     group.delete()
     regrouping.save_regrouped(successor)
+
+
+def _add_to_snapshots(merges: Iterable[GroupAlias], old_key: FingerprintKey, new_key: FingerprintKey) -> None:
+    """Add the new fingerprint to each merge that has the old one, so that undoing the merge moves both."""
+    for alias in merges:
+        if alias.snapshot and list(old_key) in alias.snapshot["fingerprints"]:
+            alias.snapshot["fingerprints"].append(new_key)
+            alias.save()
 
 
 def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:

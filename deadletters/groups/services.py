@@ -61,10 +61,7 @@ def change_group(
         ValidationError: A field cannot be changed or its value is invalid.
     """
     actor = log.authorize_ignoring_limits(user, permissions.TRIAGE)
-    if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
-        regrouping.lock_grouping()  # More than one group may be locked.
-    # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
-    group = FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
+    group = _lock_for_change(group_id, changes)
     if not ends_own_decision(user, group, changes):
         authorize_groups(user, permissions.TRIAGE, [group_id])
     if row_version not in (None, group.row_version):
@@ -81,30 +78,14 @@ def change_group(
     if not changed:
         return changed
 
-    disposition = changed.after.get("operator_disposition")
     if "state" not in cleaned:
-        if disposition == Disposition.HOLD_INDEFINITELY:
-            cleaned["state"] = GroupState.HELD.value
-        elif group.state == GroupState.NEW or (group.state == GroupState.HELD and disposition == Disposition.NONE):
-            cleaned["state"] = GroupState.ONGOING.value
+        cleaned["state"] = _get_implied_state(group, changed)
         changed = ChangeSet.compare(group, cleaned)
-    values = {**changed.after, "row_version": F("row_version") + 1}
-    if cleaned.get("state", group.state) == GroupState.FIXED and changed.after.keys() & FIX_FIELDS:
+    values = _build_update(changed, sources)
+    if cleaned["state"] == GroupState.FIXED and changed.after.keys() & FIX_FIELDS:
         authorize_groups(user, permissions.RECOVER, [group_id])
         values["fixed_sources"] = get_allowed_sources(user, permissions.TRIAGE, permissions.RECOVER).as_list()
 
-    if any(changed.after.get(name) for name in MUTE_FIELDS):
-        values["muted_sources"] = sources
-    if "muted_sources" in values:
-        values["muted_at"] = Now()
-    if "state" in changed.after:
-        values["state_at"] = Now()
-    if disposition is not None:
-        values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
-        values["held_sources"], values["held_with"] = sources, []
-    elif "held_sources" in changed.after:
-        values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
-        values["held_with"] = []
     FailureGroup.objects.filter(pk=group_id).update(**values)
     if INHERITED_FIELDS.intersection(changed.after):
         apply.enqueue_group_update(group_id)
@@ -113,6 +94,42 @@ def change_group(
     before, after = changed.as_json()
     log.record(actor=actor, action="triage", group_id=group_id, before=before, after=after, reason=reason)
     return changed
+
+
+def _lock_for_change(group_id: UUID, changes: Mapping[str, object]) -> FailureGroup:
+    if "operator_disposition" in changes and shared_holds.select_siblings(FailureGroup(pk=group_id)).exists():
+        regrouping.lock_grouping()  # More than one group may be locked.
+    # The stronger lock waits for the runs that are sending the group's letters; see `recovery.store.lock_groups`.
+    return FailureGroup.objects.select_for_update(no_key=INHERITED_FIELDS.isdisjoint(changes)).get(pk=group_id)
+
+
+def _get_implied_state(group: FailureGroup, changed: ChangeSet) -> str:
+    """Return the group's state after a change that does not set the state."""
+    disposition = changed.after.get("operator_disposition")
+    if disposition == Disposition.HOLD_INDEFINITELY:
+        return GroupState.HELD.value
+    if group.state == GroupState.NEW or (group.state == GroupState.HELD and disposition == Disposition.NONE):
+        return GroupState.ONGOING.value
+    return group.state
+
+
+def _build_update(changed: ChangeSet, sources: list[str] | None) -> dict[str, Any]:
+    """Return the changed fields with their timestamps, and with the sources that a new hold or mute covers."""
+    values = {**changed.after, "row_version": F("row_version") + 1}
+    if any(changed.after.get(name) for name in MUTE_FIELDS):
+        values["muted_sources"] = sources
+    if "muted_sources" in values:
+        values["muted_at"] = Now()
+    if "state" in changed.after:
+        values["state_at"] = Now()
+    disposition = changed.after.get("operator_disposition")
+    if disposition is not None:
+        values["held_at"] = Now() if disposition == Disposition.HOLD_INDEFINITELY else None
+        values["held_sources"], values["held_with"] = sources, []
+    elif "held_sources" in changed.after:
+        values["held_at"] = Now()  # Earlier releases of the added letters must not override the hold.
+        values["held_with"] = []
+    return values
 
 
 def _extend_decisions(user: Any, group: FailureGroup, values: Mapping[str, Any]) -> dict[str, list[str] | None]:

@@ -183,7 +183,8 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
     uses: Counter[int] = Counter()
 
     def find_secret(value: Any, path: tuple[str, ...], *, is_key: bool) -> Secret | None:
-        if (number := _get_number(value)) is None:
+        number = _get_number(value)
+        if number is None:
             return None
         uses[number] += 1
         if number not in secrets:
@@ -199,10 +200,7 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
     def visit(value: Any, path: tuple[str, ...]) -> Any:
         if isinstance(value, JSONObject):
             keys = [(key, find_secret(key, path, is_key=True)) for key, _child in value]
-            # A guess beside a masked key would be a duplicate key if it were right.
-            owners = {secret.owner for _key, secret in keys if secret}
-            if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
-                raise _refuse("moved_mask", path)
+            _check_masked_keys(keys, path)
             return JSONObject(
                 (secret.value if secret else key, visit(child, (*path, ".", key)))
                 for (key, secret), (_key, child) in zip(keys, value, strict=True)
@@ -213,6 +211,14 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
         return getattr(secret, attribute) if secret else value
 
     return visit(document, ("$",))
+
+
+def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[str, ...]) -> None:
+    """Refuse masked keys that come from different objects, or stand beside a key that looks like a secret."""
+    # A guess beside a masked key would be a duplicate key if it were right.
+    owners = {secret.owner for _key, secret in keys if secret}
+    if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
+        raise _refuse("moved_mask", path)
 
 
 def _find_shown(

@@ -99,6 +99,14 @@ class Simulation:
             for effect, count in self.counts.items()
         ]
 
+    def add(self, decisions: Decisions, policy: RecoveryPolicy | None) -> None:
+        """Count a batch of letters. `policy` is the changed policy, or None if the change deletes it."""
+        for letter_id, (old, new) in decisions.items():
+            if policy and new.policy_id and new.policy_id == policy.pk:
+                self.decisions[new.decision] += 1
+            if effect := _get_effect(old.decision, new.decision):
+                self.letter_ids.setdefault(effect, []).append(letter_id)
+
     def describe(self) -> str:
         """Summarise the result in one sentence."""
         summary = ", ".join(f"{count:,} {effect.value}" for effect, count in self.counts.items())
@@ -142,11 +150,7 @@ def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simu
                 break
             seen.update(decisions)
             simulation.scanned = len(seen)
-            for letter_id, (old, new) in decisions.items():
-                if change.after and new.policy_id and new.policy_id == change.after.pk:
-                    simulation.decisions[new.decision] += 1
-                if effect := _get_effect(old.decision, new.decision):
-                    simulation.letter_ids.setdefault(effect, []).append(letter_id)
+            simulation.add(decisions, change.after)
     simulation.is_complete = True
     return simulation
 

@@ -134,10 +134,13 @@ class Plan:
 
     def describe(self) -> str:
         """Return a translated one-line summary."""
-        parts = [_("canary of %(count)s") % {"count": f"{self.canary:,}"} if self.canary else _("no canary")]
         if self.wait_seconds:
             duration = format_duration(self.wait_seconds)
             parts = [_("wait up to %(duration)s for the error to clear") % {"duration": duration}]
+        elif self.canary:
+            parts = [_("canary of %(count)s") % {"count": f"{self.canary:,}"}]
+        else:
+            parts = [_("no canary")]
         if self.canary and self.ramp:
             parts.append(_("window growth factor %(factor)s") % {"factor": f"{self.ramp:g}"})
         if self.rate:
@@ -149,6 +152,11 @@ class Plan:
         else:
             parts.append(_("no automatic stop"))
         parts.append(_("time out after %(duration)s") % {"duration": format_duration(self.deadline_seconds)})
+        return ", ".join(parts + self._describe_letter_options())
+
+    def _describe_letter_options(self) -> list[str]:
+        """Describe the options for special letters, such as identical calls and held letters."""
+        parts = []
         if self.duplicates == Duplicates.CONCURRENT:
             parts.append(_("identical calls concurrently"))
         elif self.duplicates == Duplicates.NEWEST:
@@ -161,7 +169,7 @@ class Plan:
             parts.append(_("accepting logged errors"))
         if self.by_position:
             parts.append(_("passing refused arguments by position"))
-        return ", ".join(parts)
+        return parts
 
 
 def _is_number(value: object) -> bool:

@@ -170,13 +170,7 @@ def start(
     actor, run = _lock_unstarted(user, run_id, row_version)
     if run.patch or run.destination:
         authorize(user, permissions.EDIT_PAYLOAD, sources=run.sources)
-    if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
-        authorize(user, permissions.TRIAGE, sources=run.sources)
-        if sources := describe_unconfirmed_calls(run):
-            problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
-            raise field_error("duplicates", problem % {"sources": sources})
-    if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
-        raise field_error("wait_seconds", refusal)
+    _check_plan(user, run, plan)
     waiting = runs.count_waiting(run_id)
     if count is not None and count != waiting:
         raise field_error("count", _("must be the number of letters to send, %(count)s") % {"count": f"{waiting:,}"})
@@ -198,7 +192,8 @@ def start(
         details["letters_with_warnings"] = run.warned_count
     if not preview.is_truncated(run_id):
         unsendable = preview.count_unsendable(run_id)
-        if to_skip := unsendable.changed + (0 if plan.include_held else unsendable.held):
+        to_skip = unsendable.changed + (0 if plan.include_held else unsendable.held)
+        if to_skip:
             details["to_skip"] = to_skip
     _audit_and_wake(actor, run, "run_start", details, reason)
 
@@ -325,6 +320,17 @@ def _lock_unstarted(user: Any, run_id: UUID, row_version: int | None) -> tuple[A
     if row_version not in (None, run.row_version):
         raise StaleChange
     return actor, run
+
+
+def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
+    """Check that the user may choose the plan, and that the run's sources can confirm the successes it depends on."""
+    if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
+        authorize(user, permissions.TRIAGE, sources=run.sources)
+        if sources := describe_unconfirmed_calls(run):
+            problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
+            raise field_error("duplicates", problem % {"sources": sources})
+    if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
+        raise field_error("wait_seconds", refusal)
 
 
 def _state_error(message: str, code: str) -> ValidationError:

@@ -252,18 +252,15 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
 
 def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     """Return the newest events of these letters, without the errors that their rows already show."""
-    message_types = {row.letter.pk: row.letter.message_type for row in rows}
-    if len({row.letter.source_table for row in rows}) > 1:
-        for letter in (row.letter for row in rows):
-            message_types[letter.pk] += f" ({source_label(letter.source_table)})"
+    labels = _get_letter_labels(rows)
     events = []
 
     def add(letter_id: Any, at: datetime, kind: str, summary: str, *, text: str = "", by: str = "") -> None:
-        title = f"{message_types[letter_id]}: {summary}"
+        title = f"{labels[letter_id]}: {summary}"
         events.append(Event(at=at, kind=kind, title=title, text=text, by=by, letter=letter_id))
 
     occurrences = (
-        Occurrence.objects.filter(dead_letter__in=message_types)
+        Occurrence.objects.filter(dead_letter__in=labels)
         .defer("error_text", "last_reported_error", "failure_detail")
         .annotate(error_prefix=Left("error_text", MAX_TEXT_LENGTH))
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
@@ -284,11 +281,20 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
             add(letter_id, occurrence.recovery_sent_at, "sent", _("recovery sent"), by=occurrence.recovery_actor or "")
         if occurrence.recovery_ended_at and occurrence.outcome == RecoveryOutcome.RECOVERED:
             add(letter_id, occurrence.recovery_ended_at, "recovered", _("recovered"))
-    for note in Note.objects.filter(dead_letter__in=message_types).order_by("-written_at", "-id")[: MAX_EVENTS + 1]:
+    for note in Note.objects.filter(dead_letter__in=labels).order_by("-written_at", "-id")[: MAX_EVENTS + 1]:
         add(note.dead_letter_id, note.written_at, "note", _("note"), text=note.text, by=note.author)
-    actions = OperatorAction.objects.filter(dead_letter_id__in=message_types).exclude(action__in=["note", "recover"])
+    actions = OperatorAction.objects.filter(dead_letter_id__in=labels).exclude(action__in=["note", "recover"])
     for action in actions.order_by("-at", "-id")[: MAX_EVENTS + 1]:
         add(action.dead_letter_id, action.at, "action", describe(action), text=action.reason, by=action.actor)
 
     events.sort(key=lambda event: (event.at, event.kind), reverse=True)
     return Timeline(events=events[:MAX_EVENTS], truncated=len(events) > MAX_EVENTS)
+
+
+def _get_letter_labels(rows: Sequence[LetterRow]) -> dict[UUID, str]:
+    """Return each letter's message type, with its source if the letters have different sources."""
+    labels = {row.letter.pk: row.letter.message_type for row in rows}
+    if len({row.letter.source_table for row in rows}) > 1:
+        for letter in (row.letter for row in rows):
+            labels[letter.pk] += f" ({source_label(letter.source_table)})"
+    return labels

@@ -26,8 +26,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run_subcommand(options: argparse.Namespace) -> int:
-    if not all(map(find_spec, EXTRA_MODULES)):
-        raise StartupError("This command needs the `standalone` extra. In the repository: pip install '.[standalone]'")
+    _require_standalone_extra()
     if options.command == "run":  # It lives long, so it does not import the web server and the ORM with the others.
         from deadletters.standalone.run import run
 
@@ -52,6 +51,11 @@ def _run_subcommand(options: argparse.Namespace) -> int:
         case "manage":
             commands.manage(options.forwarded)
     return 0
+
+
+def _require_standalone_extra() -> None:
+    if not all(map(find_spec, EXTRA_MODULES)):
+        raise StartupError("This command needs the `standalone` extra. In the repository: pip install '.[standalone]'")
 
 
 def _exit_on_signal(signum: int, _frame: FrameType | None) -> NoReturn:

@@ -338,10 +338,7 @@ def _apply_indexed_filters(
             subject_key=get_subject_key(subject_type, subject_id), type=subject_type, id=subject_id
         )
         letters = letters.filter(pk__in=subjects.values("dead_letter_id"))
-    if (uuid := filters.exact_id) is not None:
-        letters = letters.filter(Q(pk=uuid) | Q(source_id=uuid) | Q(original_id=uuid) | Q(stream_id=uuid))
-    elif text_search.can_use_index(filters.q):
-        letters = text_search.filter_letters(letters, filters.q)
+    letters = _apply_indexed_search(letters, filters)
     if filters.group_id is None:
         return [letters]
 
@@ -351,6 +348,16 @@ def _apply_indexed_filters(
         letters.filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
         for row in fingerprints.order_by("-version", "fingerprint")[:MAX_FINGERPRINTS]
     ] or [letters.none()]
+
+
+def _apply_indexed_search(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:
+    """Filter by the search term if it is an ID or can use the text index."""
+    uuid = filters.exact_id
+    if uuid is not None:
+        return letters.filter(Q(pk=uuid) | Q(source_id=uuid) | Q(original_id=uuid) | Q(stream_id=uuid))
+    if text_search.can_use_index(filters.q):
+        return text_search.filter_letters(letters, filters.q)
+    return letters
 
 
 def _apply_scan_filters(letters: QuerySet[DeadLetter], filters: LetterFilter) -> QuerySet[DeadLetter]:

@@ -148,14 +148,7 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         if options.json:
             write_run(context, run_id)
         return SUCCESS
-    try:
-        # With --yes, nobody may be reading the preview.
-        if run.warnings and options.yes and not (options.acknowledge_warnings or plan.skip_warned):
-            raise CommandError(NOT_ACKNOWLEDGED)
-        context.confirm("Recover these letters?")
-    except CommandError:
-        services.stop(user=context.user, run_id=run_id, reason="not confirmed")
-        raise
+    _confirm_or_stop(context, run, plan)
 
     with transaction.atomic():
         if patch:
@@ -172,6 +165,19 @@ def _recover_as_run(context: Context, scope: Scope) -> int:
         return wait_for_run(context, run_id)
     write_run(context, run_id)
     return SUCCESS
+
+
+def _confirm_or_stop(context: Context, run: RecoveryRun, plan: Plan) -> None:
+    """Ask the user to confirm the run. Without a confirmation, stop the run and raise `CommandError`."""
+    options = context.options
+    try:
+        # With --yes, nobody may be reading the preview.
+        if run.warnings and options.yes and not (options.acknowledge_warnings or plan.skip_warned):
+            raise CommandError(NOT_ACKNOWLEDGED)
+        context.confirm("Recover these letters?")
+    except CommandError:
+        services.stop(user=context.user, run_id=run.pk, reason="not confirmed")
+        raise
 
 
 def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
