@@ -185,16 +185,20 @@ class QueueSettings:
                 _check_integer(name.upper(), getattr(self, name), 1, 36_525)
 
         for source in SHORT_NAMES:
-            floor = self._get_for_source("min_attempts_override", source)
-            ceiling = self._get_for_source("max_attempts_override", source)
-            for name, value in (("MIN_ATTEMPTS_OVERRIDE", floor), ("MAX_ATTEMPTS_OVERRIDE", ceiling)):
-                if value is not None:
-                    _check_integer(name, value, 1, 2**31 - 1)
-            if floor is not None and ceiling is not None and floor > ceiling:
-                raise InvalidSetting("MIN_ATTEMPTS_OVERRIDE", floor, f"at most MAX_ATTEMPTS_OVERRIDE ({ceiling})")
-            self.get_retry_limits(source)  # Validates MAX_ATTEMPTS and MAX_DELAYS.
-            if self.log_mode(source) not in LOG_MODES:
-                raise InvalidSetting("DELIVERY_LOG", self.log_mode(source), f"one of {', '.join(LOG_MODES)}")
+            self._check_source_settings(source)
+
+    def _check_source_settings(self, source: str) -> None:
+        """Validate the settings that can differ by source."""
+        floor = self._get_for_source("min_attempts_override", source)
+        ceiling = self._get_for_source("max_attempts_override", source)
+        for name, value in (("MIN_ATTEMPTS_OVERRIDE", floor), ("MAX_ATTEMPTS_OVERRIDE", ceiling)):
+            if value is not None:
+                _check_integer(name, value, 1, 2**31 - 1)
+        if floor is not None and ceiling is not None and floor > ceiling:
+            raise InvalidSetting("MIN_ATTEMPTS_OVERRIDE", floor, f"at most MAX_ATTEMPTS_OVERRIDE ({ceiling})")
+        self.get_retry_limits(source)  # Validates MAX_ATTEMPTS and MAX_DELAYS.
+        if self.log_mode(source) not in LOG_MODES:
+            raise InvalidSetting("DELIVERY_LOG", self.log_mode(source), f"one of {', '.join(LOG_MODES)}")
 
     def _get_for_source(self, name: str, source: str) -> Any:
         value = getattr(self, name)

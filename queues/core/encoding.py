@@ -79,9 +79,7 @@ def serialize(payload: Any, encoder: json.JSONEncoder, *, max_depth: int, max_by
             raise ValueError(f"the value nests deeper than {max_depth} levels")
         if not isinstance(value, dict):
             return [convert_item(index, item) for index, item in enumerate(value)]
-        for key in value:
-            if not isinstance(key, str):
-                raise TypeError(f"keys must be strings, but the key {safe_str(key)} has type {type(key).__name__}")
+        _check_keys(value)
         return {convert(key): convert_item(key, item) for key, item in value.items()}
 
     def convert_item(key: str | int, value: Any) -> Any:
@@ -97,6 +95,13 @@ def serialize(payload: Any, encoder: json.JSONEncoder, *, max_depth: int, max_by
         raise InvalidMessage(f"{excerpt(field, 300)} is not JSON: {excerpt(str(exc), 300)}") from exc
     # UTF-8 cannot encode a lone surrogate, but its backslash escape is valid JSON.
     return text.encode("utf-8", "backslashreplace")
+
+
+def _check_keys(value: dict[Any, Any]) -> None:
+    """Raise `TypeError` for a key that JSON would silently convert to a string."""
+    for key in value:
+        if not isinstance(key, str):
+            raise TypeError(f"keys must be strings, but the key {safe_str(key)} has type {type(key).__name__}")
 
 
 def _check_scalar(value: str | float | None) -> None:

@@ -141,14 +141,27 @@ class JobRunner:
                 log.exception("on_commit_callback_failed", message_id=str(first.row.message_id))
             elif not successes and not failures:
                 raise  # The transaction could not be started, so no attempt was made.
-            elif len(successes) + len(failures) > 1:
-                # The error cannot be attributed. Each message is retried in a transaction of its own.
-                log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error))
-                successes, failures = [], [result.delivery.released() for result in successes + failures]
-            elif successes:
-                successes, failures = [], [self.fail(first, error)]
+            else:
+                failures = self.get_results_after_rollback(first, successes, failures, error)
+                successes = []
         finally:
             first.deadline = None
+        self.finish_atomic(successes, failures)
+
+    def get_results_after_rollback(
+        self, first: Delivery, successes: list[Result], failures: list[Result], error: BaseException
+    ) -> list[Result]:
+        """Return the results to save for the messages of a transaction that `error` has rolled back."""
+        if len(successes) + len(failures) > 1:
+            # The error cannot be attributed. Each message is retried in a transaction of its own.
+            log.warning("commit_batch_rolled_back", messages=len(successes), error=str(error))
+            return [result.delivery.released() for result in successes + failures]
+        if successes:
+            return [self.fail(first, error)]
+        return failures
+
+    def finish_atomic(self, successes: list[Result], failures: list[Result]) -> None:
+        """Finish the committed successes, and save the failures in a new transaction."""
         self.finish(successes)
         if len(failures) == 1 and not successes and self.session.has_handler_committed():
             failures = [_reject_after_commit(failures[0])]

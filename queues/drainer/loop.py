@@ -375,10 +375,7 @@ class ThreadedDrain(Drain):
                 continue
             idle_workers = self.count_idle_workers(lane)
             if self.may_claim(lane) and (limit := lane.get_claim_limit(idle_workers)):
-                per_stream = min(lane.prefetch_per_worker + 1, tuning.CLAIM_PER_STREAM)
-                for job in self.claim(lane, limit=limit, per_stream=per_stream):
-                    (self.isolated_jobs if job.run_alone else lane.ready).append(job)
-                watchdog.arm_backstop(self.claims)
+                self.fill_lane(lane, limit)
                 self.lanes[key] = self.lanes.pop(key)  # The other lanes go first next time.
             for _ in range(min(idle_workers, len(lane.ready))):
                 self.start_worker(lane, partial(self.work, lane, lane.ready))
@@ -387,6 +384,16 @@ class ThreadedDrain(Drain):
             lane, jobs = self.isolated_jobs[0].claim.lane, deque(self.isolated_jobs)
             self.isolated_jobs = []
             self.isolated_worker = self.start_worker(lane, partial(self.work_alone, lane, jobs))
+
+    def fill_lane(self, lane: Lane, limit: int) -> None:
+        """Claim up to `limit` messages for a lane, and set aside the jobs that must run alone."""
+        per_stream = min(lane.prefetch_per_worker + 1, tuning.CLAIM_PER_STREAM)
+        for job in self.claim(lane, limit=limit, per_stream=per_stream):
+            if job.run_alone:
+                self.isolated_jobs.append(job)
+            else:
+                lane.ready.append(job)
+        watchdog.arm_backstop(self.claims)
 
     def may_claim(self, lane: Lane) -> bool:
         """Return True unless the process must become idle, and the lane is what keeps it from that.

@@ -78,6 +78,12 @@ class Command(BaseCommand):
             for number, handler in previous_handlers.items():
                 signal.signal(number, handler)
 
+        self.write_summary(counts)
+
+    def write_summary(self, counts: dict[str, Counter[OutcomeKind]]) -> None:
         for source, outcomes in counts.items():
             details = ", ".join(f"{kind} {count}" for kind, count in sorted(outcomes.items()))
-            self.stdout.write(f"{source}: {outcomes.total()} messages" + (f" ({details})" if details else ""))
+            line = f"{source}: {outcomes.total()} messages"
+            if details:
+                line += f" ({details})"
+            self.stdout.write(line)

@@ -174,9 +174,11 @@ def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
             name, before = name[1:], "\n"
         kind = names.get_kind(name)
         has_secret_name = has_secret_name or kind is not None
-        if not (separator := _AFTER_NAME.match(text, end)):
+        separator = _AFTER_NAME.match(text, end)
+        if not separator:
             continue
-        if word := (reverse["word"] or "")[::-1]:
+        if reverse["word"]:
+            word = reverse["word"][::-1]
             kind = _get_kind_of_phrase(word, name, kind, separator[0], names)
         if kind is None and name in ("key", "code") and before.lower().endswith(_BEFORE_SECRET_KEY):
             kind = Kind.POSSIBLE
@@ -185,10 +187,7 @@ def find_by_name(text: str, lowercase: str, names: Names) -> Iterator[Span]:
             yield span
     if has_secret_name:
         yield from _find_in_objects(text, names)
-        for trigger, pattern in _COLUMNS:
-            for match in pattern.finditer(text) if trigger in lowercase else ():
-                if any(names.is_secret(column) for column in re.findall(r"\w+", match["names"])):
-                    yield match.span("values")
+        yield from _find_in_columns(text, lowercase, names)
 
 
 def _get_kind_of_phrase(word: str, name: str, kind: Kind | None, separator: str, names: Names) -> Kind | None:
@@ -246,13 +245,21 @@ def _find_assigned_value(text: str, name: str, kind: Kind, before: str, separato
         return _find_in_prose(text, name, Kind.TOKEN, start + error.end()) if error[0].endswith(" ") else None
     if (message := _FIRST_MESSAGE.match(line)) and " " in message[1] and is_diagnosis(message[1].strip("\\'\"")):
         return None
+    return _match_secret_value(text, name, kind, before, start, is_label=is_label)
+
+
+def _match_secret_value(text: str, name: str, kind: Kind, before: str, start: int, *, is_label: bool) -> Span | None:
+    """Return the offsets of the value at `start`, which may have several words, or None if it is not a secret."""
     value = _VALUE.match(text, start)
     if not value or not is_secret_string(name, kind, _unquote(value)):
         return None
     if _TEMPLATE.fullmatch(value[0]) and not (kind is Kind.PASSWORD and "{" in value[0]):  # ODBC quotes with braces.
         return None
     if value["word"] and is_label and name.lower().endswith(("cookie", "authorization", "-signature")):
-        return (header := _HEADER_VALUE.match(text, start)) and (start, max(header.end(), value.end()))
+        header = _HEADER_VALUE.match(text, start)
+        if not header:
+            return None
+        return start, max(header.end(), value.end())
     # A password can contain spaces if it has a line of its own, or is part of a connection string.
     has_own_line = not before.rpartition("\n")[2].strip() and (is_label or name.isupper())
     if value["word"] and kind is Kind.PASSWORD and (has_own_line or before.endswith(";") or "phrase" in name.lower()):
@@ -355,6 +362,16 @@ def _find_in_objects(text: str, names: Names) -> Iterator[Span]:
                     if not is_empty(_unquote(value)):
                         yield value.span()
             offsets = []
+
+
+def _find_in_columns(text: str, lowercase: str, names: Names) -> Iterator[Span]:
+    """Yield the offsets of each list of values whose list of columns has a secret name."""
+    for trigger, pattern in _COLUMNS:
+        if trigger not in lowercase:
+            continue
+        for match in pattern.finditer(text):
+            if any(names.is_secret(column) for column in re.findall(r"\w+", match["names"])):
+                yield match.span("values")
 
 
 def _unquote(value: re.Match[str]) -> str:
