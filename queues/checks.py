@@ -118,7 +118,12 @@ def check_broker_limits(**_: Any) -> list[CheckMessage]:
     """Check that Celery's connections would notice a silent broker."""
     celery = current_app.conf
     scheme = str(celery.broker_write_url or celery.broker_url).partition("://")[0]
-    driver = "amqp" if "amqp" in scheme else "redis" if scheme.endswith(("redis", "rediss", "sentinel")) else ""
+    if "amqp" in scheme:
+        driver = "amqp"
+    elif scheme.endswith(("redis", "rediss", "sentinel")):
+        driver = "redis"
+    else:
+        driver = ""
     defaults = get_broker_timeouts().get(driver, {})
     missing = {name: value for name, value in defaults.items() if name not in celery.broker_transport_options}
     hints = [f"Add {missing} to CELERY_BROKER_TRANSPORT_OPTIONS."] if missing else []

@@ -104,7 +104,7 @@ def build_view(value: Any, limits: ViewLimits) -> View:
         else:
             path = (*ancestors, id(item))
             item, is_whole = _convert_container(item, limits.items)
-            children = dict(enumerate(item)) if type(item) is list else item if type(item) is dict else {}
+            children = _get_children(item)
             size = sum(len(name) for name in children if type(name) is str)
             size += sum(len(text) for text in children.values() if type(text) is str and len(text) <= _SHORT_LENGTH)
             values -= len(children)
@@ -116,6 +116,15 @@ def build_view(value: Any, limits: ViewLimits) -> View:
         parent[key] = {OMITTED: item.description} if type(item) is _Omitted else item
         is_complete = is_complete and is_whole
     return View(root[0], is_complete)
+
+
+def _get_children(container: object) -> dict[Any, Any]:
+    """Return the items of a converted container by index or key. An omitted container has none."""
+    if type(container) is list:
+        return dict(enumerate(container))
+    if type(container) is dict:
+        return container
+    return {}
 
 
 def _convert_scalar(value: Any) -> Any:

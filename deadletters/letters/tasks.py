@@ -94,8 +94,11 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
     arguments = read_arguments(payload, contents.parameters)
     fields = {}
     if is_task(contents.headers):
-        has_canvas = isinstance(payload, list) and len(payload) == 3 and isinstance(payload[2], dict)
-        body_fields = payload[2] if has_canvas else payload if isinstance(payload, dict) else {}
+        body_fields: dict[Any, Any] = {}
+        if isinstance(payload, list) and len(payload) == 3 and isinstance(payload[2], dict):
+            body_fields = payload[2]  # The canvas
+        elif isinstance(payload, dict):
+            body_fields = payload
         fields = {**body_fields, **contents.headers}
     elif isinstance(payload, dict) and arguments is not None:
         fields = payload if is_task(payload) else {}

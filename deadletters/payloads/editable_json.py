@@ -13,7 +13,7 @@ import difflib
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import repeat
 from typing import Any
@@ -232,7 +232,13 @@ def _find_shown(
         return
     if isinstance(value, list):
         is_object = isinstance(value, JSONObject)
-        children = shown.values() if isinstance(shown, dict) else shown if isinstance(shown, list) else repeat(None)
+        children: Iterable[Any]
+        if isinstance(shown, dict):
+            children = shown.values()
+        elif isinstance(shown, list):
+            children = shown
+        else:
+            children = repeat(None)
         for index, (member, shown_child) in enumerate(zip(value, children, strict=False)):
             child, step = (member[1], (".", member[0])) if is_object else (member, (f"[{index}]",))
             yield from _find_shown(child, shown_child, secrets, path + step)

@@ -121,7 +121,9 @@ class SourceRow:
         if self.summary:  # An import proves nothing here, because it also succeeds if no worker captures.
             if not self.summary.live:
                 return "offline" if self.summary.last_seen_at else "connecting"
-            return "warning" if has_problem else "behind" if self.summary.spooled else "ok"
+            if has_problem:
+                return "warning"
+            return "behind" if self.summary.spooled else "ok"
         if state.last_import_at is None:
             return "waiting" if connector.polls else "listening"
         interval = timedelta(seconds=IMPORT_INTERVAL_SECONDS)

@@ -43,7 +43,10 @@ def source_names(tables: Collection[str]) -> str:
 @register.filter
 def with_source(url: str, source: str) -> str:
     """Add the `source` parameter to a URL, unless it is empty."""
-    return f"{url}{'&' if '?' in url else '?'}{urlencode({'source': source})}" if source else url
+    if not source:
+        return url
+    separator = "&" if "?" in url else "?"
+    return f"{url}{separator}{urlencode({'source': source})}"
 
 
 @register.filter

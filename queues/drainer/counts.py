@@ -47,7 +47,12 @@ class HandlerCounter:
             delivery = result.delivery
             source = delivery.lease.queue.source
             if source != OUTBOX and (result.cause or (result.kind is OutcomeKind.SUCCESS and not result.skip_reason)):
-                kind = "failed" if result.cause else "logged_error" if delivery.has_logged_error else "succeeded"
+                if result.cause:
+                    kind = "failed"
+                elif delivery.has_logged_error:
+                    kind = "logged_error"
+                else:
+                    kind = "succeeded"
                 self.counts[source][delivery.row.message_type][kind] += 1
                 ended_at = (delivery.started_at or time.time()) + (result.duration_ms or 0) / 1000
                 self.started_at = min(self.started_at or ended_at, ended_at)

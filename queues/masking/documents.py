@@ -343,7 +343,11 @@ def _describe(reason: Gap) -> str:
 
 def _get_pairs(value: Any) -> Sequence[tuple[Any, Any]]:
     """Return the members of an object. Any other value has none."""
-    return list(value.items()) if isinstance(value, Mapping) else value if isinstance(value, JSONObject) else ()
+    if isinstance(value, Mapping):
+        return list(value.items())
+    if isinstance(value, JSONObject):
+        return value
+    return ()
 
 
 def _unwrap(value: Any) -> Any:

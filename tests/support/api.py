@@ -38,7 +38,12 @@ class APIClient:
 
     def request(self, method: str, path: str, data: Any = None, **headers: str) -> Any:
         """Send `data` as JSON, or unchanged if it is a string."""
-        body = "" if data is None else data if isinstance(data, str) else json.dumps(data)
+        if data is None:
+            body = ""
+        elif isinstance(data, str):
+            body = data
+        else:
+            body = json.dumps(data)
         return self.client.generic(method, ROOT + path, body, "application/json", headers=headers)
 
 

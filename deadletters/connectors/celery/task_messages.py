@@ -130,7 +130,11 @@ def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _as_text(value: object) -> str | None:
     """Bytes arrive as text if they pass through an AMQP broker."""
-    return value.decode(errors="replace") if isinstance(value, bytes) else value if isinstance(value, str) else None
+    if isinstance(value, bytes):
+        return value.decode(errors="replace")
+    if isinstance(value, str):
+        return value
+    return None
 
 
 def _find_in_options(options: Any) -> Iterator[tuple[str, str]]:

@@ -130,4 +130,7 @@ def _format_percent(failures: int, calls: int) -> str:
     value = 100 * failures / calls
     if 0 < value < 0.01:
         return "<0.01"
-    return ">99.9" if 99.9 < value < 100 else f"{round(value, 2 if value < 1 else 1):g}"
+    if 99.9 < value < 100:
+        return ">99.9"
+    digits = 2 if value < 1 else 1
+    return f"{round(value, digits):g}"

@@ -82,9 +82,9 @@ def test_triage_makes_a_new_group_ongoing(operator, group):
     assert (group.state, group.row_version) == ("ongoing", 2)
 
 
-@pytest.mark.parametrize("name", ["vic", "sam", None])
-def test_triage_requires_permission(group, name):
-    user = AnonymousUser() if name is None else create_user(name, "Viewers" if name == "vic" else None)
+@pytest.mark.parametrize(("name", "role"), [("vic", "Viewers"), ("sam", None), (None, None)])
+def test_triage_requires_permission(group, name, role):
+    user = AnonymousUser() if name is None else create_user(name, role)
     letter = DeadLetter.objects.get()
 
     with pytest.raises(PermissionDenied):

@@ -36,10 +36,15 @@ def restore_partitions(transactional_db: None, sql) -> Iterator[None]:
 
 def partition_states(sql):
     """Map each partition to "attached", "pending" (partly detached) or "detached"."""
-    return {
-        row["name"]: "pending" if row["pending"] else "attached" if row["attached"] else "detached"
-        for row in sql(PARTITIONS_SQL)
-    }
+    states = {}
+    for row in sql(PARTITIONS_SQL):
+        if row["pending"]:
+            states[row["name"]] = "pending"
+        elif row["attached"]:
+            states[row["name"]] = "attached"
+        else:
+            states[row["name"]] = "detached"
+    return states
 
 
 def create_past_partition(sql, months_ago):

@@ -27,8 +27,10 @@ def find_start_script(version: int) -> Path | None:
         script = CONDA_PREFIX / "lib/rabbitmq/sbin/rabbitmq-server"
         return script if script.exists() else None
     debian_scripts = sorted(Path("/usr/lib/rabbitmq/lib").glob("rabbitmq_server-*/sbin/rabbitmq-server"))
+    if debian_scripts:
+        return debian_scripts[-1]
     on_path = shutil.which("rabbitmq-server")
-    return debian_scripts[-1] if debian_scripts else Path(on_path) if on_path else None
+    return Path(on_path) if on_path else None
 
 
 @contextmanager

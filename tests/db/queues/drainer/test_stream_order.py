@@ -30,6 +30,17 @@ def raise_once(payload, error):
     return side_effect
 
 
+def fail_at_random(call):
+    """Fail 30% of calls. The outcome depends only on the payload and the number of the call."""
+    draw = random.Random(f"{call.payload} {call.number}").random()
+    if draw < 0.08:
+        raise Terminal("declined")
+    if draw < 0.16:
+        raise Delay(0.01)
+    if draw < 0.3:
+        raise ValueError
+
+
 def call_and_close(function):
     try:
         return function()
@@ -177,9 +188,7 @@ def test_writes_happen_once_and_in_order_despite_failures_and_lost_leases(
 
     def write_and_fail_at_random(call):
         sql("INSERT INTO test_effects (payload) VALUES (%s)", call.payload)
-        draw = random.Random(f"{call.payload} {call.number}").random()
-        if draw < 0.3:
-            raise Terminal("declined") if draw < 0.08 else Delay(0.01) if draw < 0.16 else ValueError()
+        fail_at_random(call)
 
     def send_all():
         for payload in payloads:
