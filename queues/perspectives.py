@@ -77,7 +77,7 @@ def append_event(
     return Appended(event_id=row.message_id, version=version)
 
 
-def apply(projection: Projection, message: Message) -> Skipped | None:
+def apply(projection: Projection, message: Message) -> Skipped | None:  # noqa: C901 - one branch per ordering rule
     """Apply a queued event and advance the perspective's cursor, in the caller's transaction.
 
     A recovered event that later events have overtaken is applied out of order if the projection is commutative,

@@ -81,7 +81,7 @@ def get_errors(error: ValidationError) -> Mapping[str, list[str]]:
     return error.message_dict if hasattr(error, "error_dict") else {NON_FIELD_ERRORS: error.messages}
 
 
-def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> HttpResponse | None:
+def respond_to_exception(error: Exception, field_names: Mapping[str, str]) -> HttpResponse | None:  # noqa: C901 - one case per exception type
     """Return the response for an expected exception, or None.
 
     `field_names` maps the services' names for fields to the API's.

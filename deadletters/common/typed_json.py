@@ -35,7 +35,7 @@ _DECODERS: Mapping[str, Callable[[Any], Any]] = {
 }
 
 
-def encode(value: Any, depth: int = MAX_DEPTH) -> Any:
+def encode(value: Any, depth: int = MAX_DEPTH) -> Any:  # noqa: C901 - one case per type
     """Return a JSON value that PostgreSQL can store and `decode` can restore."""
     match value:
         case str():

@@ -65,7 +65,7 @@ class Wait:
         return format_reason(WaitKind, self.kind, {"count": self.count, "connector": self.connector})
 
 
-def get_wait(run: RecoveryRun) -> Wait | None:
+def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per kind of wait, in order of precedence
     """Return what a started run waits for, or None if it is paused, has ended or can take its next step."""
     if run.stop_reason or run.state not in (RunState.READY, RunState.RUNNING) or not (plan := runs.get_plan(run)):
         return None

@@ -73,7 +73,7 @@ class NextRetry:
     policy: RecoveryPolicy | None = None
 
 
-def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:
+def get_next_retry(letter: DeadLetter, *, now: datetime) -> NextRetry | None:  # noqa: C901 - one branch per state
     """Return what the scheduler will do with a letter, or None if it has already been sent.
 
     Build retries are not predicted.

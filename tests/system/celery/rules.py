@@ -142,7 +142,7 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
         return
 
     (letter,), latest = history.letters, outcomes[-1]
-    status, warnings = RecoveryStatus(letter.recovery_status), letter.origin.get("warnings")
+    status = RecoveryStatus(letter.recovery_status)
     if latest.name == "failed after its work" and len(failures) > 1 and status == RecoveryStatus.RECOVERED:
         return  # The recovered task has done its work, so this is true as well.
     if latest.name == "dropped":
@@ -157,6 +157,12 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
         yield f"rule 1: the error is {failures[-1].error}, but the letter is headed by {_get_headline(letter)!r}"
     if round_number == 0 and history.expected.reason not in (None, letter.source_reason):
         yield f"rule 4: the reason is {history.expected.reason}, but the letter has {letter.source_reason}"
+    yield from _check_recovery_safeguards(history, letter, latest)
+    yield from _check_decoding(history, letter)
+
+
+def _check_recovery_safeguards(history: History, letter: DeadLetter, latest: Outcome) -> Iterator[str]:
+    warnings = letter.origin.get("warnings")
     if latest.name == "failed after its work" and not warnings:
         yield "rule 4: its work was done, but the letter has no warning"
     if latest.name == "failed" and history.expected.has_warning and not warnings:
@@ -165,6 +171,9 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
         yield f"rule 4: the letter has a needless warning: {warnings}"
     if latest.name == "failed" and letter.next_recovery_at:
         yield "rule 4: the letter is scheduled for automatic recovery"
+
+
+def _check_decoding(history: History, letter: DeadLetter) -> Iterator[str]:
     is_pickled = any("python" in str(each["message"]["content_type"]) for each in history.select(0, "received"))
     if is_pickled and history.select(0, "started") and "decoded" not in json.loads(letter.envelope):
         yield "rule 1: the letter has no view of its pickled arguments"

@@ -41,6 +41,17 @@ def fail_at_random(call):
         raise ValueError
 
 
+def repeat_until(finished, action):
+    """Repeat an action until the event is set. An error or a timeout sets it too, which stops the other threads."""
+    try:
+        for _ in range(100 * TIMEOUT):
+            if finished.wait(0.01):
+                break
+            action()
+    finally:
+        finished.set()
+
+
 def call_and_close(function):
     try:
         return function()
@@ -205,17 +216,10 @@ def test_writes_happen_once_and_in_order_despite_failures_and_lost_leases(
         if len(effects()) >= len(payloads):
             finished.set()
 
-    def repeat(action):
-        try:
-            for _ in range(100 * TIMEOUT):
-                if finished.wait(0.01):
-                    break
-                action()
-        finally:
-            finished.set()
-
     work.side_effect = write_and_fail_at_random
-    run_concurrently(send_all, lambda: repeat(interfere), *[lambda: repeat(work.drain)] * 3)
+    run_concurrently(
+        send_all, lambda: repeat_until(finished, interfere), *[lambda: repeat_until(finished, work.drain)] * 3
+    )
 
     written = effects()
     assert sorted(written) == sorted(payloads)
