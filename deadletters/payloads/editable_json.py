@@ -13,7 +13,7 @@ import difflib
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import repeat
 from typing import Any
@@ -183,7 +183,8 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
     uses: Counter[int] = Counter()
 
     def find_secret(value: Any, path: tuple[str, ...], *, is_key: bool) -> Secret | None:
-        if (number := _get_number(value)) is None:
+        number = _get_number(value)
+        if number is None:
             return None
         uses[number] += 1
         if number not in secrets:
@@ -199,10 +200,7 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
     def visit(value: Any, path: tuple[str, ...]) -> Any:
         if isinstance(value, JSONObject):
             keys = [(key, find_secret(key, path, is_key=True)) for key, _child in value]
-            # A guess beside a masked key would be a duplicate key if it were right.
-            owners = {secret.owner for _key, secret in keys if secret}
-            if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
-                raise _refuse("moved_mask", path)
+            _check_masked_keys(keys, path)
             return JSONObject(
                 (secret.value if secret else key, visit(child, (*path, ".", key)))
                 for (key, secret), (_key, child) in zip(keys, value, strict=True)
@@ -213,6 +211,14 @@ def _fill(document: Any, secrets: Mapping[int, Secret], attribute: str) -> Any:
         return getattr(secret, attribute) if secret else value
 
     return visit(document, ("$",))
+
+
+def _check_masked_keys(keys: Sequence[tuple[str, Secret | None]], path: tuple[str, ...]) -> None:
+    """Refuse masked keys that come from different objects, or stand beside a key that looks like a secret."""
+    # A guess beside a masked key would be a duplicate key if it were right.
+    owners = {secret.owner for _key, secret in keys if secret}
+    if len(owners) > 1 or (owners and any(not secret and MASK in mask(key) for key, secret in keys)):
+        raise _refuse("moved_mask", path)
 
 
 def _find_shown(
@@ -226,7 +232,13 @@ def _find_shown(
         return
     if isinstance(value, list):
         is_object = isinstance(value, JSONObject)
-        children = shown.values() if isinstance(shown, dict) else shown if isinstance(shown, list) else repeat(None)
+        children: Iterable[Any]
+        if isinstance(shown, dict):
+            children = shown.values()
+        elif isinstance(shown, list):
+            children = shown
+        else:
+            children = repeat(None)
         for index, (member, shown_child) in enumerate(zip(value, children, strict=False)):
             child, step = (member[1], (".", member[0])) if is_object else (member, (f"[{index}]",))
             yield from _find_shown(child, shown_child, secrets, path + step)

@@ -30,6 +30,28 @@ def raise_once(payload, error):
     return side_effect
 
 
+def fail_at_random(call):
+    """Fail 30% of calls. The outcome depends only on the payload and the number of the call."""
+    draw = random.Random(f"{call.payload} {call.number}").random()
+    if draw < 0.08:
+        raise Terminal("declined")
+    if draw < 0.16:
+        raise Delay(0.01)
+    if draw < 0.3:
+        raise ValueError
+
+
+def repeat_until(finished, action):
+    """Repeat an action until the event is set. An error or a timeout sets it too, which stops the other threads."""
+    try:
+        for _ in range(100 * TIMEOUT):
+            if finished.wait(0.01):
+                break
+            action()
+    finally:
+        finished.set()
+
+
 def call_and_close(function):
     try:
         return function()
@@ -177,9 +199,7 @@ def test_writes_happen_once_and_in_order_despite_failures_and_lost_leases(
 
     def write_and_fail_at_random(call):
         sql("INSERT INTO test_effects (payload) VALUES (%s)", call.payload)
-        draw = random.Random(f"{call.payload} {call.number}").random()
-        if draw < 0.3:
-            raise Terminal("declined") if draw < 0.08 else Delay(0.01) if draw < 0.16 else ValueError()
+        fail_at_random(call)
 
     def send_all():
         for payload in payloads:
@@ -196,17 +216,10 @@ def test_writes_happen_once_and_in_order_despite_failures_and_lost_leases(
         if len(effects()) >= len(payloads):
             finished.set()
 
-    def repeat(action):
-        try:
-            for _ in range(100 * TIMEOUT):
-                if finished.wait(0.01):
-                    break
-                action()
-        finally:
-            finished.set()
-
     work.side_effect = write_and_fail_at_random
-    run_concurrently(send_all, lambda: repeat(interfere), *[lambda: repeat(work.drain)] * 3)
+    run_concurrently(
+        send_all, lambda: repeat_until(finished, interfere), *[lambda: repeat_until(finished, work.drain)] * 3
+    )
 
     written = effects()
     assert sorted(written) == sorted(payloads)
