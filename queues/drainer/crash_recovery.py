@@ -17,7 +17,7 @@ from queues.core.outcomes import OutcomeKind, RetryLimits
 from queues.core.sources import OUTBOX
 from queues.drainer import dispatch, record
 from queues.drainer.counts import HandlerCounter
-from queues.drainer.crash_journal import State, is_from_earlier_boot, iter_abandoned, read_entries
+from queues.drainer.crash_journal import JournalEntry, State, is_from_earlier_boot, iter_abandoned, read_entries
 from queues.drainer.database import is_connection_error
 from queues.drainer.delivery import Delivery, Result
 from queues.logs import get_logger
@@ -56,12 +56,8 @@ def recover_journal(directory: Path) -> None:
     state_counts = Counter(state for entry in entries for state in entry.states.values())
     for entry in entries:
         lease = entry.lease
-        if is_from_earlier_boot(directory):
-            rows = lease.get_messages(entry.states)
-            starts = {entry.states[row.message_id] for row in rows if row.was_started}
-            is_redelivery = any(row.lane.startswith(CONNECTOR_PREFIX) for row in rows)
-            if not entry.states or is_redelivery or starts & {State.IDLE, State.STARTING}:
-                continue  # A message that looks unstarted may have run. Its lease has to expire.
+        if is_from_earlier_boot(directory) and _may_have_lost_a_start(entry):
+            continue  # Its lease has to expire.
         if not entry.states:
             lease.release_all()
             continue
@@ -92,6 +88,14 @@ def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
         if entry.lease not in known:
             entry.lease.release_all()
             (directory / str(entry.lease.token)).unlink()
+
+
+def _may_have_lost_a_start(entry: JournalEntry) -> bool:
+    """Return True if a message that looks unstarted, in a journal from before a restart of the host, may have run."""
+    rows = entry.lease.get_messages(entry.states)
+    starts = {entry.states[row.message_id] for row in rows if row.was_started}
+    is_redelivery = any(row.lane.startswith(CONNECTOR_PREFIX) for row in rows)
+    return not entry.states or is_redelivery or bool(starts & {State.IDLE, State.STARTING})
 
 
 def _get_result(delivery: Delivery, state: State, state_counts: Counter[State]) -> Result:
