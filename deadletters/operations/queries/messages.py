@@ -260,9 +260,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 delays=row.delays,
                 max_delays=limits.max_delays,
                 error_line=error and mask_and_truncate(error.strip(), MAX_ERROR_LENGTH).partition("\n")[0],
-                delay_reason=last_outcomes.get(
-                    row.pk, "" if row.attempts else "released" if row.error_line else "sent"
-                ),
+                delay_reason=last_outcomes.get(row.pk, _infer_delay_reason(row)),
                 worker=workers_by_id.get(worker_ids[row.pk]) if in_flight else None,
                 worker_id=worker_ids.get(row.pk),
                 dead_letter_id=row.dead_letter_id,
@@ -289,6 +287,15 @@ def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
         .values_list("message_id", "cycle", "outcome")
     )
     return {message_id: outcome for message_id, cycle, outcome in entries if cycle == cycles[message_id]}
+
+
+def _infer_delay_reason(row: Any) -> str:
+    """Return why a message without a logged outcome is delayed, or "" if the reason is unknown."""
+    if row.attempts:
+        return ""
+    if row.error_line:
+        return "released"
+    return "sent"
 
 
 def get_queued(source: str) -> QuerySet[Any]:
