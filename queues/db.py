@@ -1,15 +1,20 @@
 """Connect to the default database, and run SQL that the ORM cannot express."""
 
+from collections import namedtuple
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 from uuid import UUID
 from weakref import WeakSet
 
 from django.db import DEFAULT_DB_ALIAS, connection, connections
+from django.db.backends.utils import CursorWrapper
 
 from deadletters.common.connections import KEEPALIVES, get_database_options
 
 Params = Sequence[Any] | Mapping[str, Any] | None
+Row = Any
+"""A named tuple whose fields are the columns of a query."""
 
 _SET_KEEPALIVES = """
 SELECT set_config(name, value, false)
@@ -26,17 +31,43 @@ def execute(sql: str, params: Params = None) -> int:
         return int(cursor.rowcount)
 
 
-def fetch_all(sql: str, params: Params = None) -> list[tuple[Any, ...]]:
-    """Execute a query and return its rows."""
+def fetch_all(sql: str, params: Params = None) -> list[Row]:
+    """Execute a query and return its rows as named tuples. See `read_rows`."""
     with connection.cursor() as cursor:
         cursor.execute(sql, params)
-        return list(cursor.fetchall())
+        return read_rows(cursor)
+
+
+def read_rows(cursor: CursorWrapper) -> list[Row]:
+    """Return the rows of an executed query as named tuples, which cannot be pickled.
+
+    A column whose name is repeated, or is not a valid field name, is named after its position, such as `_1`.
+    """
+    rows = cursor.fetchall()
+    if not rows:
+        return []
+    row_class = _get_row_class(tuple(column.name for column in cursor.description))
+    return list(map(row_class._make, rows))
+
+
+@lru_cache(maxsize=512)
+def _get_row_class(columns: tuple[str, ...]) -> Any:
+    return namedtuple("Row", columns, rename=True)
+
+
+def as_dict(row: Row, *, without: str) -> dict[str, Any]:
+    """Return a row's values by column name, except for one column."""
+    values: dict[str, Any] = row._asdict()
+    del values[without]
+    return values
 
 
 def fetch_value(sql: str, params: Params = None) -> Any:
     """Execute a query and return the first column of its first row, or None if there is no row."""
-    rows = fetch_all(sql, params)
-    return rows[0][0] if rows else None
+    with connection.cursor() as cursor:
+        cursor.execute(sql, params)
+        row = cursor.fetchone()
+    return row[0] if row else None
 
 
 def fetch_distinct(table: str, expression: str, *, where: str, limit: int, **params: Any) -> list[Any]:
