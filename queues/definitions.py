@@ -19,16 +19,18 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 from psycopg import errors
 
+from queues.db import as_dict, read_rows
+
 _STATEMENT = re.compile(
     r"CREATE (?P<kind>FUNCTION|VIEW|TRIGGER) (?P<name>\w+)(?P<header>[^;]*?)(?:\sAS \$\$(?P<body>.*)\$\$)?;", re.DOTALL
 )
 _COMMENT_PREFIX = "Installed by migrate for the app"
 _INSTALLED_SQL = """
-SELECT kind, name, identity, coalesce(comment, ''), body, is_enabled,
+SELECT kind, name, identity, coalesce(comment, '') AS comment, body, is_enabled,
        -- Printing a view or trigger locks its tables, so leave the host's alone.
        CASE WHEN starts_with(comment, %(prefix)s) OR name = %(name)s THEN left(md5(CASE kind
             WHEN 'FUNCTION' THEN pg_get_functiondef(oid) WHEN 'VIEW' THEN pg_get_viewdef(oid)
-            ELSE pg_get_triggerdef(oid) END), 16) END
+            ELSE pg_get_triggerdef(oid) END), 16) END AS digest
   FROM (SELECT 'FUNCTION', oid, proname, oid::regprocedure::text, obj_description(oid, 'pg_proc'), prosrc, true
           FROM pg_proc WHERE pronamespace = %(schema)s::regnamespace AND prokind = 'f'
         UNION ALL
@@ -224,7 +226,10 @@ def _list_owned(cursor: CursorWrapper, schema: str, app_labels: Sequence[str]) -
 def _list_installed(cursor: CursorWrapper, schema: str, name: str = "") -> list[Installed]:
     cursor.execute(_INSTALLED_SQL, {"schema": schema, "name": name, "prefix": _COMMENT_PREFIX})
     major_version = cursor.db.get_database_version()[0]
-    return [Installed._make([*row, f"{major_version}:{digest}"]) for *row, digest in cursor.fetchall()]
+    return [
+        Installed(**as_dict(row, without="digest"), printed=f"{major_version}:{row.digest}")
+        for row in read_rows(cursor)
+    ]
 
 
 @contextmanager

@@ -157,7 +157,10 @@ def read_entries(directory: Path) -> list[JournalEntry]:
                 },
                 stream_ids={UUID(stream_id) for _, stream_id, *_ in claimed if stream_id},
                 attempts={UUID(message_id): attempts for message_id, _, attempts, *_ in claimed},
-                identities=[MessageIdentity(UUID(row[0]), row[3], row[4], row[5] and UUID(row[5])) for row in claimed],
+                identities=[
+                    MessageIdentity(UUID(message_id), position, cycle, letter_id and UUID(letter_id))
+                    for message_id, _stream_id, _attempts, position, cycle, letter_id, *_ in claimed
+                ],
             )
         )
     return entries

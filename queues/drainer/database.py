@@ -111,7 +111,8 @@ class Session:
             row = raw.execute("SELECT pg_catalog.current_setting('queues.handler_committed', true)").fetchone()
         except psycopg.Error:
             return False
-        return bool(row[0] == "on")
+        (handler_committed,) = row
+        return bool(handler_committed == "on")
 
     def check_transaction(self, *, is_shared: bool) -> None:
         """Verify that an atomic handler left its transaction intact, and undo its SET statements.
@@ -131,7 +132,8 @@ class Session:
             statements += ["SET CONSTRAINTS ALL IMMEDIATE", self.reset_sql]
         with self.connection.cursor() as cursor:
             cursor.execute("; ".join(statements))
-            if cursor.fetchone()[0] != "on":
+            (in_delivery,) = cursor.fetchone()
+            if in_delivery != "on":
                 raise Terminal(TransactionMisuse("The handler ended its transaction. Register it with atomic=False."))
 
     def check_no_transaction(self) -> None:

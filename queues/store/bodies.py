@@ -7,7 +7,7 @@ from uuid import UUID
 
 from queues.core.dead_letters import LoadedRecovery
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
-from queues.db import fetch_all, uuid_array
+from queues.db import as_dict, fetch_all, uuid_array
 
 
 class Body(NamedTuple):
@@ -40,21 +40,23 @@ class Body(NamedTuple):
 
 _QUERIES = {
     INBOX: """
-        SELECT position, event_data::text, metadata::text, envelope_raw, received_at, error, failure_detail::text,
-               message_type
+        SELECT position, event_data::text, metadata::text, envelope_raw, received_at AS sent_at, error,
+               failure_detail::text, message_type
           FROM wh_inbox WHERE message_id = ANY ((SELECT %s)::uuid[])
     """,
     OUTBOX: """
-        SELECT o.position, o.event_data::text, o.metadata::text, o.envelope_raw, o.created_at, o.error,
-               o.failure_detail::text, o.message_type, clock_timestamp() - greatest(o.created_at, c.opened_at),
-               NULL AS event_id, NULL AS version, o.destination, o.scope::text, o.is_event, o.flags
+        SELECT o.position, o.event_data::text, o.metadata::text, o.envelope_raw, o.created_at AS sent_at, o.error,
+               o.failure_detail::text, o.message_type,
+               clock_timestamp() - greatest(o.created_at, c.opened_at) AS waited,
+               o.destination, o.scope::text, o.is_event, o.flags
           FROM wh_outbox o LEFT JOIN queues_circuits c ON c.name = o.destination
          WHERE o.message_id = ANY ((SELECT %s)::uuid[])
     """,
     PERSPECTIVES: """
-        SELECT w.position, coalesce(e.event_data::text, ''), coalesce(e.metadata::text, '{}'), e.envelope_raw,
-               coalesce(e.created_at, w.created_at), w.error, w.failure_detail::text, e.event_type,
-               clock_timestamp() - w.created_at, w.event_id, e.version
+        SELECT w.position, coalesce(e.event_data::text, '') AS event_data,
+               coalesce(e.metadata::text, '{}') AS metadata, e.envelope_raw,
+               coalesce(e.created_at, w.created_at) AS sent_at, w.error, w.failure_detail::text,
+               e.event_type AS message_type, clock_timestamp() - w.created_at AS waited, w.event_id, e.version
           FROM wh_perspective_events w LEFT JOIN wh_event_store e ON e.event_id = w.event_id
          WHERE w.event_work_id = ANY ((SELECT %s)::uuid[])
     """,
@@ -64,4 +66,4 @@ _QUERIES = {
 def load_bodies(source: str, message_ids: Sequence[UUID]) -> dict[int, Body]:
     """Return the bodies of those messages that still exist, keyed by position."""
     rows = fetch_all(_QUERIES[source], [uuid_array(message_ids)])
-    return {position: Body(*columns) for position, *columns in rows}
+    return {row.position: Body(**as_dict(row, without="position")) for row in rows}

@@ -80,9 +80,10 @@ def list_lanes(queue: Queue) -> list[str]:
     """Return up to LANE_PAGE_SIZE lanes that contain messages. If there are more, each call returns the next page."""
     start = _next_lane_page.pop(queue, "")
     rows = fetch_all(f"SELECT * FROM queues_list_lanes_{queue.source}(%s, %s, %s)", [queue.name, start, LANE_PAGE_SIZE])
-    if len(rows) == LANE_PAGE_SIZE:
-        _next_lane_page[queue] = rows[-1][0]
-    return [lane for (lane,) in rows]
+    lanes = [lane for (lane,) in rows]
+    if len(lanes) == LANE_PAGE_SIZE:
+        _next_lane_page[queue] = lanes[-1]
+    return lanes
 
 
 def find_due_lanes(
@@ -100,7 +101,8 @@ def find_due_lanes(
 def find_outgoing(message: MessageIdentity) -> ClaimedMessage | None:
     """Return the current outbox row of a message, in any delivery cycle."""
     statement = "SELECT * FROM queues_claimed_wh_outbox WHERE message_id = %s AND position = %s"
-    return next((ClaimedMessage(*row) for row in fetch_all(statement, [message.message_id, message.position])), None)
+    rows = fetch_all(statement, [message.message_id, message.position])
+    return ClaimedMessage(**rows[0]._asdict()) if rows else None
 
 
 def delete_outgoing(message_id: UUID) -> bool:
@@ -143,13 +145,13 @@ class Lease:
             params += [after.scheduled_for, after.position]
         placeholders = ", ".join(["%s"] * len(params))
         rows = fetch_all(f"SELECT * FROM queues_claim_{kind}_{self.queue.source}({placeholders})", params)
-        return [ClaimedMessage(*row) for row in rows]
+        return [ClaimedMessage(**row._asdict()) for row in rows]
 
     def get_messages(self, message_ids: Collection[UUID]) -> list[ClaimedMessage]:
         """Return the current rows of those messages that are still held under this lease."""
         statement = f"SELECT * FROM queues_leased_messages_{self.queue.source}(%s, %s, %s)"
         rows = fetch_all(statement, [self.queue.name, self.token, uuid_array(message_ids)])
-        return [ClaimedMessage(*row) for row in rows]
+        return [ClaimedMessage(**row._asdict()) for row in rows]
 
     def record_start(self, message_id: UUID, *, runs_once: bool = False) -> None:
         """Count an attempt before the handler is called. Raises LeaseLost."""
@@ -189,7 +191,7 @@ class Lease:
         source = self.queue.source
         messages = fetch_all(f"SELECT {WORK_TABLES[source]['id']} FROM {source} WHERE lease_token = %s", [self.token])
         streams = fetch_all("SELECT stream_id FROM wh_streams WHERE lease_token = %s", [self.token])
-        self.release([row[0] for row in messages], [row[0] for row in streams])
+        self.release([message_id for (message_id,) in messages], [stream_id for (stream_id,) in streams])
 
     def _call(self, function: str, *params: Any) -> Any:
         statement = f"SELECT queues_{function}_{self.queue.source}(%s, %s{', %s' * len(params)})"

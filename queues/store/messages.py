@@ -84,7 +84,7 @@ def insert_outgoing(row: MessageRow, destination: str) -> bool:
 
 
 def _insert(statement: str, rows: Sequence[Mapping[str, Any]]) -> set[UUID]:
-    return {row[0] for row in fetch_all(statement, [json.dumps(rows)])}
+    return {row.message_id for row in fetch_all(statement, [json.dumps(rows)])}
 
 
 def record_ids(message_ids: Sequence[UUID]) -> set[UUID]:
