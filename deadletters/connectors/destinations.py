@@ -127,7 +127,8 @@ def list_known_queues(source: str) -> list[str]:
     if connector is None or not connector.supports_edits:
         return []
     letters = DeadLetter.objects.filter(source_table=source).newest_first()[:RECENT_LETTERS]
-    routes = (Route.load(*row) for row in letters.values_list("origin__route", "destination"))
+    rows = letters.values_list("origin__route", "destination")
+    routes = (Route.load(stored, destination) for stored, destination in rows)
     return sorted({*connector.list_queues(), *(route.failed_in or route.guess for route in routes)} - {""})
 
 

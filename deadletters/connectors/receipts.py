@@ -16,7 +16,7 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
-from queues.db import fetch_all, fetch_value, uuid_array
+from queues.db import as_dict, fetch_all, fetch_value, uuid_array
 from queues.logs import get_logger
 from queues.masking.text import mask_tokens
 
@@ -25,11 +25,11 @@ log = get_logger(__name__)
 # "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 _FIND_TOKENS_SQL = """
 SELECT t.secret, t.id, t.cycle, t.occurrence_number, t.item_id,
-       l.dead_letter_id, l.source_table, l.message_type, l.first_dead_lettered_at,
+       l.dead_letter_id, l.source_table AS source, l.message_type, l.first_dead_lettered_at AS first_failed_at,
        (SELECT max(s.succeeded_at) FROM deadletters_recovery_tokens s
          WHERE s.dead_letter_id = l.dead_letter_id AND s.edited_version IS NOT DISTINCT FROM t.edited_version
-           AND l.origin IS NOT NULL),
-       EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = l.source_table)
+           AND l.origin IS NOT NULL) AS succeeded_at,
+       EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = l.source_table) AS is_remote
   FROM unnest(%s::uuid[]) AS presented(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = presented.secret LIMIT 1) t
  CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
@@ -75,7 +75,7 @@ def find_tokens(values: Iterable[object], connector: Connector | None = None) ->
     """
     secrets = {secret for secret in map(parse_token, values) if secret}
     rows = fetch_all(_FIND_TOKENS_SQL, [uuid_array(list(secrets))]) if secrets else []
-    tokens = {secret: IssuedToken(*columns) for secret, *columns in rows}
+    tokens = {row.secret: IssuedToken(**as_dict(row, without="secret")) for row in rows}
     return {secret: token for secret, token in tokens.items() if connector is None or token.is_valid_for(connector)}
 
 

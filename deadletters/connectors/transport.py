@@ -13,27 +13,28 @@ from deadletters.connectors.registry import get_connector
 from deadletters.models import RecoveryStatus
 from queues.core.exceptions import PublishUnconfirmed
 from queues.core.outcomes import Terminal
-from queues.db import fetch_all, uuid_array
+from queues.db import as_dict, fetch_all, uuid_array
 from queues.transports.base import OutgoingMessage
 
 # An edited payload may be stored only as jsonb. "LATERAL (... LIMIT 1)" forces a lookup by key.
 _LETTERS_SQL = f"""
-SELECT t.secret, l.source_table, l.message_type, l.destination, l.origin ->> 'identity',
+SELECT t.secret, l.source_table AS source, l.message_type AS type, l.destination, l.origin ->> 'identity' AS identity,
        -- Without its original route, a worker of any version sends a task and its retries to the chosen queue.
        CASE WHEN l.origin -> 'route' ? 'chosen' AND jsonb_typeof(l.metadata #> '{{properties, deadletters}}') = 'object'
             THEN l.metadata #- '{{properties, exchange}}' #- '{{properties, routing_key}}'
                             #- '{{properties, deadletters, routing}}'
-            ELSE l.metadata END::text,
-       coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8')),
+            ELSE l.metadata END::text AS metadata,
+       coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8')) AS body,
        CASE WHEN l.edited_version IS NULL THEN false ELSE (
             SELECT count(DISTINCT v.message_id) > 1 FROM deadletters_payload_versions v
-             WHERE v.dead_letter_id = l.dead_letter_id AND v.version IN (1, l.edited_version)) END,
+             WHERE v.dead_letter_id = l.dead_letter_id AND v.version IN (1, l.edited_version)) END AS is_edited,
        l.origin ? 'route'
-           AND (l.origin -> 'route' ? 'chosen' OR l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}'),
-       t.sent_at IS NOT NULL,
+           AND (l.origin -> 'route' ? 'chosen' OR l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}')
+           AS is_rerouted,
+       t.sent_at IS NOT NULL AS was_sent,
        CASE WHEN l.origin ->> 'message_format' = '{CELERY_FORMAT}' AND NOT t.by_position
-            THEN l.metadata ->> 'parameters' END,
-       CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.source_reason END
+            THEN l.metadata ->> 'parameters' END AS parameters,
+       CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.source_reason END AS reason
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t
  CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) l
@@ -78,7 +79,7 @@ def find_token_secrets(cycles: Sequence[tuple[UUID | None, int]]) -> dict[tuple[
 def load_letters(secrets: Sequence[UUID], max_bytes: int | None = None) -> dict[UUID, _Letter]:
     """Return imported letters by the secret of their token, unless they are larger or the recovery has an outcome."""
     rows = fetch_all(_LETTERS_SQL, {"secrets": uuid_array(secrets), "max_bytes": max_bytes})
-    return {secret: _Letter(*columns) for secret, *columns in rows}
+    return {row.secret: _Letter(**as_dict(row, without="secret")) for row in rows}
 
 
 class ConnectorTransport:

@@ -29,10 +29,10 @@ def statement_timeout(seconds: float) -> Iterator[None]:
         # lock_timeout covers deferred constraint checks at COMMIT, which statement_timeout does not.
         # JIT is off because compiling can take seconds for a query that runs in milliseconds.
         cursor.execute(_SWAP_SETTINGS, [limit, limit, "off"])
-        previous = cursor.fetchone()[:3]
+        old_statement_timeout, old_lock_timeout, old_jit, *_ = cursor.fetchone()
         yield
         if is_nested and not transaction.get_rollback():
-            cursor.execute(_SWAP_SETTINGS, previous)
+            cursor.execute(_SWAP_SETTINGS, [old_statement_timeout, old_lock_timeout, old_jit])
 
 
 def is_timeout(error: BaseException) -> bool:

@@ -28,8 +28,9 @@ from deadletters.policies import apply
 
 def lock_group(key: FingerprintKey) -> FailureGroup | None:
     """Lock and return the group of a fingerprint."""
+    fingerprint, version = key
     groups = FailureGroup.objects.select_for_update(of=["self"])
-    return groups.filter(fingerprints__fingerprint=key[0], fingerprints__version=key[1]).first()
+    return groups.filter(fingerprints__fingerprint=fingerprint, fingerprints__version=version).first()
 
 
 def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sample: DeadLetter) -> FailureGroup:
@@ -37,10 +38,11 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
 
     Triage is passed on only once, so that a letter from an archive does not bring back a hold that has ended.
     """
+    old_value, old_version = old_key
     new_key = (new.value, new.version)
     existing = lock_group(new_key)
     row = GroupFingerprint.objects.filter(pk=new_key).first() or GroupFingerprint(pk=new_key)
-    if existing and old_key[0] in row.replaces:
+    if existing and old_value in row.replaces:
         return existing
     # The roll-up makes a group for a new failure before its predecessor is known.
     is_provisional = existing is not None and row.site is None and not existing.aliases.exists()
@@ -67,8 +69,8 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
         rollup.describe_group(target)
 
     row.group, row.site = target, new.site
-    if old_key[1] != SQL_VERSION:  # Unrelated errors share such a fingerprint.
-        row.replaces.append(old_key[0])
+    if old_version != SQL_VERSION:  # Unrelated errors share such a fingerprint.
+        row.replaces.append(old_value)
     row.save()
     if target != source:
         _copy_triage(source, target)
@@ -124,11 +126,12 @@ def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:
 
 def _check_for_regression(key: FingerprintKey) -> None:
     """Show the newest failure to the roll-up again, in two deltas that cancel out, now that it has another group."""
-    letters = DeadLetter.objects.filter(error_fingerprint=key[0], error_fingerprint_version=key[1]).newest_first()
+    fingerprint, version = key
+    letters = DeadLetter.objects.filter(error_fingerprint=fingerprint, error_fingerprint_version=version).newest_first()
     fields = ("source_table", "recovery_status", "operator_disposition", "generation", "dead_lettered_at")
     for letter in letters.values(*fields)[:1]:
         values: dict[str, object] = {**letter, "generation": letter["generation"][:200], "n": 0}
         values["seen_at"] = values.pop("dead_lettered_at")
         values["minute"] = letter["dead_lettered_at"].replace(second=0, microsecond=0)
         for count in (1, -1):
-            GroupDelta.objects.create(fingerprint=key[0], version=key[1], occurrence_count=count, **values)
+            GroupDelta.objects.create(fingerprint=fingerprint, version=version, occurrence_count=count, **values)

@@ -144,7 +144,8 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
 
     # Skip a letter that has been dead-lettered again since it was read: it has a different error text.
     counts = {letter.pk: letter.occurrence_count for letter in letters}
-    old_letters = DeadLetter.objects.filter(error_fingerprint=old_key[0], error_fingerprint_version=old_key[1])
+    old_value, old_version = old_key
+    old_letters = DeadLetter.objects.filter(error_fingerprint=old_value, error_fingerprint_version=old_version)
     locked = old_letters.filter(pk__in=counts).select_for_update(skip_locked=True)
     letter_ids = [pk for pk, count in locked.values_list("pk", "occurrence_count") if count == counts[pk]]
     moved = DeadLetter.objects.filter(pk__in=letter_ids)
@@ -168,8 +169,9 @@ def _move_letters(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: F
 
 def _copy_source_history(letters: Sequence[DeadLetter], old_key: FingerprintKey, new: Fingerprint) -> None:
     """Keep the error from looking new to the sources of these letters."""
+    old_value, old_version = old_key
     failed_at = {letter.source_table: letter.dead_lettered_at for letter in letters}
-    for old in FingerprintSource.objects.filter(source_table__in=failed_at, fingerprint=old_key[0], version=old_key[1]):
+    for old in FingerprintSource.objects.filter(source_table__in=failed_at, fingerprint=old_value, version=old_version):
         key = {"source_table": old.source_table, "fingerprint": new.value, "version": new.version}
         seen = dict.fromkeys(("first_seen_at", "last_seen_at"), failed_at[old.source_table])
         FingerprintSource.objects.get_or_create(**key, defaults=seen)
@@ -182,8 +184,9 @@ def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: 
     A version 1 fingerprint is detached, so that unrelated errors which share it do not enter the group. The others
     stay, for earlier failures, runs, archives and links.
     """
-    if key[1] == SQL_VERSION:
-        if holds.protects_occurrences(key[0]):
+    fingerprint, version = key
+    if version == SQL_VERSION:
+        if holds.protects_occurrences(fingerprint):
             return
         group.fingerprints.filter(pk=key).delete()
     if group.fingerprints.exclude(pk=key).exists() or (group.is_held and not successor.is_held):

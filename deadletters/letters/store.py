@@ -231,7 +231,7 @@ def move_manually(
         "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_force => true)",
         [source, json.dumps([move]), conf().generation],
     )
-    letter_ids: list[UUID] = [row[0] for row in rows]
+    letter_ids: list[UUID] = [row.dead_letter_id for row in rows]
     scan.apply_on_arrival(letter_ids)
     return letter_ids[0] if letter_ids else None
 

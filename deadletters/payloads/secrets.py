@@ -112,8 +112,10 @@ def _read_bodies(source: str, body_ids: Collection[UUID]) -> Iterator[tuple[UUID
         return model.objects.filter(pk__in=ids).values_list("pk", type_field, PARAMETERS, payload, metadata)
 
     for row in select(body_ids, _SMALL_LENGTH):
-        is_large = any(len(part or "") > _SMALL_LENGTH for part in row[-2:])
-        for pk, message_type, parameters, data, metadata in select(row[:1], MAX_PAYLOAD_BYTES) if is_large else [row]:
+        pk, _message_type, _parameters, data, metadata = row
+        is_large = any(len(part or "") > _SMALL_LENGTH for part in (data, metadata))
+        bodies = select([pk], MAX_PAYLOAD_BYTES) if is_large else [row]
+        for pk, message_type, parameters, data, metadata in bodies:
             payload = mask_payload(
                 data or b"", source=source, message_type=message_type, metadata=metadata, parameters=parameters
             )

@@ -71,7 +71,16 @@ def decide(
         " FROM deadletters_decide(%s::uuid[], %s, %s, %s)",
         [uuid_array(ids), now, reschedule, policies_json],
     )
-    return {letter_id: LetterDecision(Decision(decision), *values) for letter_id, decision, *values in rows}
+    return {
+        row.dead_letter_id: LetterDecision(
+            decision=Decision(row.decision),
+            next_recovery_at=row.next_recovery_at,
+            policy_id=row.policy_id,
+            max_recoveries=row.max_recoveries,
+            is_exhausted=row.is_exhausted,
+        )
+        for row in rows
+    }
 
 
 def apply_policies(ids: Sequence[UUID], *, reschedule: bool = True) -> None:

@@ -88,7 +88,7 @@ _WARNED_ITEMS_SQL = """
 # Each row has a warning, the number of distinct warnings, and the number of letters that have any.
 _WARNINGS_SQL = f"""
 WITH items AS MATERIALIZED ({_WARNED_ITEMS_SQL})
-SELECT warning, count(*) OVER (), (SELECT count(*) FROM items)
+SELECT warning, count(*) OVER () AS distinct_warnings, (SELECT count(*) FROM items) AS letters
   FROM items, unnest(warnings) AS warning GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
@@ -174,8 +174,8 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
 
 def _save_warnings(run_id: UUID) -> None:
     if rows := fetch_all(_WARNINGS_SQL, {"run": run_id, "limit": MAX_WARNINGS}):
-        _, distinct, letters = rows[0]
-        warnings = [warning for warning, *_ in rows]
+        distinct, letters = rows[0].distinct_warnings, rows[0].letters
+        warnings = [row.warning for row in rows]
         if distinct > len(rows):  # Nobody can acknowledge a warning that the review does not show.
             letters -= skip_warned_items(run_id, ItemReason.TOO_MANY_WARNINGS, allowed=warnings)
         RecoveryRun.objects.filter(pk=run_id).update(warnings=warnings, warned_count=letters)

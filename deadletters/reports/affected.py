@@ -29,7 +29,7 @@ from deadletters.reports.export_queries import PAGE_SIZE
 from deadletters.subjects import scan
 from deadletters.subjects.listing import MAX_TYPES, SubjectRow
 from deadletters.subjects.rules import load_rules
-from queues.db import fetch_all
+from queues.db import Row, fetch_all
 from queues.masking.text import mask_subject, mask_text
 
 MAX_EXPORTED = 100_000
@@ -48,8 +48,9 @@ SELECT type, count(*)
 _LIST = f"""
 SELECT * FROM (
        SELECT count(*) FILTER (WHERE l.status = {RecoveryStatus.PENDING}) AS n,
-              md5(%s || s.subject_key)::uuid AS sort_key, s.subject_key, array_agg(l.status),
-              (array_agg(l.id ORDER BY l.affects_subjects DESC, l.failed_at DESC, l.id DESC))[1], count(*) OVER ()
+              md5(%s || s.subject_key)::uuid AS sort_key, s.subject_key, array_agg(l.status) AS statuses,
+              (array_agg(l.id ORDER BY l.affects_subjects DESC, l.failed_at DESC, l.id DESC))[1] AS latest_id,
+              count(*) OVER () AS total
          FROM letters l JOIN deadletters_subjects s ON s.dead_letter_id = l.id
         WHERE %s = '' OR s.type = %s GROUP BY s.subject_key HAVING bool_or(l.affects_subjects)) subjects
  WHERE %s::uuid IS NULL OR (-n, sort_key) > (-%s::bigint, %s::uuid)
@@ -84,8 +85,8 @@ def get_page(filters: AffectedFilter, *, now: datetime) -> tuple[CursorPage[Subj
     """Return a page of subjects, most open letters first, and why subjects may be missing."""
     matches, caveats = _list(filters, filters.size + 1, now)
     last = matches[filters.size - 1] if len(matches) > filters.size else None
-    cursor = CountCursor(count=last[0], id=last[1]) if last else None
-    total = matches[0][-1] if matches else 0
+    cursor = CountCursor(count=last.n, id=last.sort_key) if last else None
+    total = matches[0].total if matches else 0
     return CursorPage(rows=_build_rows(matches[: filters.size]), next=cursor, total=total), caveats
 
 
@@ -102,7 +103,7 @@ def export_subjects(*, filters: AffectedFilter, user: Any, now: datetime) -> tup
     with translation.override(None):
         description = mask_text(filters.describe())
         matches, caveats = _list(filters, MAX_EXPORTED, now)
-    total = matches[0][-1] if matches else 0
+    total = matches[0].total if matches else 0
     log.record(actor=actor, action="export", after={"format": "csv", "filter": description, "subjects": len(matches)})
     export = stream_export(
         (_serialize(matches[start : start + PAGE_SIZE]) for start in range(0, len(matches), PAGE_SIZE)),
@@ -124,7 +125,7 @@ def add_latest_letters(rows: Sequence[SubjectRow]) -> list[SubjectRow]:
     return [replace(row, latest=letters.get(letter_ids[row.key])) if row.key in letter_ids else row for row in rows]
 
 
-def _list(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Any], list[str]]:
+def _list(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Row], list[str]]:
     count, key = (filters.after.count, filters.after.id) if filters.after else (None, None)
     params = [get_sort_salt(), filters.subject_type, filters.subject_type, key, count, key, limit]
     return _query(filters, _LIST, params, now=now, seconds=conf().page_timeout_seconds / 2)
@@ -132,7 +133,7 @@ def _list(filters: AffectedFilter, limit: int, now: datetime) -> tuple[list[Any]
 
 def _query(
     filters: AffectedFilter, sql: str, params: Sequence[Any], *, now: datetime, seconds: float
-) -> tuple[list[Any], list[str]]:
+) -> tuple[list[Row], list[str]]:
     """Run `sql` over all matching letters or, if that takes more than `seconds`, over the newest `SAMPLE_SIZE`."""
     items = RecoveryItem.objects.filter(run=UUID(filters.run)) if filters.run else RecoveryItem.objects.none()
     in_run = Q(pk__in=items.values("dead_letter_id")) if filters.run else Q()
@@ -144,7 +145,7 @@ def _query(
     if scan.list_unseen(version, 1):
         caveats.append(_("The subject rules have not been applied to every letter yet."))
 
-    def fetch(limit: int | None) -> tuple[list[Any], list[str]]:
+    def fetch(limit: int | None) -> tuple[list[Row], list[str]]:
         querysets, is_truncated = listing.select_newest(filters, in_run, limit, now=now)
         columns = ("pk", "recovery_status", "dead_lettered_at", affects_subjects)
         first, *others = (letters.order_by().values_list(*columns) for letters in querysets)
@@ -174,19 +175,26 @@ def _query(
     return fetch(SAMPLE_SIZE)
 
 
-def _build_rows(matches: Sequence[Any]) -> list[SubjectRow]:
+def _build_rows(matches: Sequence[Row]) -> list[SubjectRow]:
     """Load the names and latest letters for rows of `_LIST`. A subject that has just been erased is left out."""
-    letters = listing.get_summaries(match[4] for match in matches)
-    links = DeadLetterSubject.objects.filter(dead_letter__in=letters, subject_key__in=[match[2] for match in matches])
+    letters = listing.get_summaries(match.latest_id for match in matches)
+    keys = [match.subject_key for match in matches]
+    links = DeadLetterSubject.objects.filter(dead_letter__in=letters, subject_key__in=keys)
     subjects = {subject.subject_key: subject for subject in links}
     return [
-        SubjectRow(key=key, type=subject.type, id=subject.id, by_status=Counter(statuses), latest=letters.get(latest))
-        for _open, _sort_key, key, statuses, latest, _total in matches
-        if (subject := subjects.get(key))
+        SubjectRow(
+            key=match.subject_key,
+            type=subject.type,
+            id=subject.id,
+            by_status=Counter(match.statuses),
+            latest=letters.get(match.latest_id),
+        )
+        for match in matches
+        if (subject := subjects.get(match.subject_key))
     ]
 
 
-def _serialize(matches: Sequence[Any]) -> list[dict[str, Any]]:
+def _serialize(matches: Sequence[Row]) -> list[dict[str, Any]]:
     with translation.override(None):
         return [
             {

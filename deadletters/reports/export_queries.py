@@ -45,7 +45,7 @@ WITH payload AS (
 )
 """
 _SELECT_SIZE = "SELECT row_version, is_exact, octet_length(data) FROM payload"
-_SELECT_CHUNK = "SELECT substr(data, %s, %s) FROM payload WHERE row_version = %s"
+_SELECT_CHUNK = "SELECT substr(data, %s, %s) AS chunk FROM payload WHERE row_version = %s"
 
 
 def iter_chunks(rows: Sequence[LetterRow], *, with_payload: bool) -> Iterator[list[DeadLetter]]:
@@ -108,7 +108,7 @@ class StoredPayload:
             rows = fetch_all(_PAYLOAD + _SELECT_CHUNK, params)
             if not rows:
                 raise StaleChange
-            yield bytes(rows[0][0])
+            yield bytes(rows[0].chunk)
 
 
 def get_stored_payload(dead_letter_id: UUID) -> StoredPayload:

@@ -170,7 +170,8 @@ def _migration_lock() -> Iterator[None]:
             while True:
                 cursor.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
                 cursor.execute("SELECT pg_try_advisory_xact_lock(%s)", [ADVISORY_LOCK])
-                if cursor.fetchone()[0]:
+                (is_locked,) = cursor.fetchone()
+                if is_locked:
                     break
                 holder.rollback()  # Return the server connection to PgBouncer's pool.
                 if time.monotonic() > deadline:

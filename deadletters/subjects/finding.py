@@ -66,20 +66,30 @@ def find_subjects(
         "SELECT * FROM deadletters_read_for_rules(%s::uuid[], %s)",
         [uuid_array(letter_ids), SMALL_LENGTH if rules else 0],
     )
-    for *columns, payload, metadata, parameters, worker_view in rows:
-        finding = Finding(*columns)
+    for row in rows:
+        finding = Finding(
+            letter_id=row.letter_id,
+            source=row.source,
+            message_type=row.message_type,
+            failed_at=row.failed_at,
+            precedes_erasure=row.precedes_erasure,
+            occurrence_count=row.occurrence_count,
+            edited_version=row.edited_version,
+            reset_at=row.reset_at,
+        )
         finding.rules = match_rules(finding.source, finding.message_type)
         findings.append(finding)
-        if finding.rules and payload and max(map(len, (payload, metadata, worker_view or ""))) < SMALL_LENGTH:
+        contents = (row.payload_start, row.metadata_start, row.worker_view or "")
+        if finding.rules and row.payload_start and max(map(len, contents)) < SMALL_LENGTH:
             small[finding.letter_id] = SimpleNamespace(
                 pk=finding.letter_id,
                 edited_version=finding.edited_version,
                 source_table=finding.source,
                 message_type=finding.message_type,
-                payload_start=payload,
-                metadata_start=metadata,
-                parameters=parameters,
-                worker_view=worker_view,
+                payload_start=row.payload_start,
+                metadata_start=row.metadata_start,
+                parameters=row.parameters,
+                worker_view=row.worker_view,
             )
 
     unread = {finding.letter_id: finding for finding in findings if finding.rules}

@@ -7,7 +7,6 @@ import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 from uuid import UUID
 
 from django.db.models import Max, Min, TextField, UUIDField, Value
@@ -18,7 +17,7 @@ from deadletters.filters import CountCursor, CursorPage, SubjectFilter
 from deadletters.models import DeadLetter, RecoveryStatus, SubjectCount
 from deadletters.payloads.letters import get_view_version
 from deadletters.subjects.queries import count_by_subject
-from queues.db import fetch_all, fetch_distinct
+from queues.db import Row, fetch_all, fetch_distinct
 from queues.masking.text import mask_subject, mask_text
 
 SCAN_LIMIT = 20_000
@@ -124,14 +123,16 @@ def get_page(filters: SubjectFilter) -> CursorPage[SubjectRow]:
         ranked = subjects.annotate(sort_key=Cast(MD5(salted), UUIDField()))
         if after:
             ranked = ranked.filter(n__lte=after.count).exclude(n=after.count, sort_key__lte=after.id)
-        ordered = ranked.order_by("-n", "sort_key").values_list("subject_key", "type", "id", "n", "sort_key")
+        ordered = ranked.order_by("-n", "sort_key").values_list(
+            "subject_key", "type", "id", "n", "sort_key", named=True
+        )
         matches = list(ordered[: filters.size + 1])
 
     cursor = None
     if len(matches) > filters.size:
-        *_subject, count, key = matches[filters.size - 1]
-        cursor = CountCursor(count=count, id=key)
-    by_key = {subject[0]: subject for subject in exact + matches[: filters.size]}
+        last = matches[filters.size - 1]
+        cursor = CountCursor(count=last.n, id=last.sort_key)
+    by_key = {subject.subject_key: subject for subject in exact + matches[: filters.size]}
     return CursorPage(
         rows=[row for row in _build_rows(list(by_key.values())) if row.total],
         next=cursor,
@@ -160,20 +161,23 @@ def _split_search(filters: SubjectFilter) -> SubjectFilter:
     return replace(filters, type=types[0], q=match["id"] or "") if types else filters
 
 
-def _find_exact(filters: SubjectFilter) -> list[tuple[Any, ...]]:
-    """Return (key, type, ID) for the subjects that could have the search term as their ID. Secret IDs never match."""
+def _find_exact(filters: SubjectFilter) -> list[Row]:
+    """Return rows for the subjects that could have the search term as their ID. Secret IDs never match."""
     if not filters.q or filters.after:
         return []
     types = [filters.type] if filters.type else [name for name in _list_types() if len(name) < TYPE_PREFIX]
-    sql = "SELECT deadletters_subject_key(type, %(id)s), type, %(id)s::text FROM unnest(%(types)s::text[]) type"
+    sql = """
+        SELECT deadletters_subject_key(type, %(id)s) AS subject_key, type, %(id)s::text AS id
+          FROM unnest(%(types)s::text[]) type
+    """
     candidates = fetch_all(sql, {"types": types, "id": filters.q})
-    return [candidate for candidate in candidates if mask_subject(candidate[1], filters.q) == filters.q]
+    return [candidate for candidate in candidates if mask_subject(candidate.type, filters.q) == filters.q]
 
 
-def _build_rows(subjects: Sequence[tuple[Any, ...]]) -> Sequence[SubjectRow]:
-    """Add exact counts to tuples that start with a subject's key, type and ID."""
-    by_key = count_by_subject(key for key, *_ in subjects)
+def _build_rows(subjects: Sequence[Row]) -> Sequence[SubjectRow]:
+    """Add exact counts to rows that have `subject_key`, `type` and `id`."""
+    by_key = count_by_subject(row.subject_key for row in subjects)
     return [
-        SubjectRow(key=key, type=subject_type, id=subject_id, by_status=by_key.get(key, {}))
-        for key, subject_type, subject_id, *_ in subjects
+        SubjectRow(key=row.subject_key, type=row.type, id=row.id, by_status=by_key.get(row.subject_key, {}))
+        for row in subjects
     ]

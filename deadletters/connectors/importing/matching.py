@@ -42,14 +42,17 @@ NAMESPACE = UUID("6c1d3b0e-52f4-4f0a-9b57-0d8a4c7e21f3")
 MAX_TYPE_LENGTH = MAX_NAME_LENGTH - 100  # Leaves room for the truncation marker.
 
 _LOCK_CANDIDATES_SQL = """
-SELECT l.origin ->> 'side', l.origin ->> 'sightings',
-       l.dead_letter_id, l.source_table, l.source_id, l.original_id, l.message_type, l.destination,
-       l.message_type IN (l.destination, l.origin ->> 'imported_from', l.origin #>> '{route, imported}') IS TRUE,
-       l.origin ->> 'identity', l.origin ->> 'digest',
-       encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex'),
-       ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id),
-       l.occurrence_count, l.last_recovery_at, l.current_item_id, l.recovery_status,
-       (l.origin ? 'is_rejected') IS TRUE, l.source_reason, l.dead_lettered_at
+SELECT l.origin ->> 'side' AS side, l.origin ->> 'sightings' AS sightings,
+       l.dead_letter_id AS id, l.source_table AS source, l.source_id, l.original_id, l.message_type, l.destination,
+       l.message_type IN (l.destination, l.origin ->> 'imported_from', l.origin #>> '{route, imported}') IS TRUE
+           AS is_untyped,
+       l.origin ->> 'identity' AS identity, l.origin ->> 'digest' AS digest,
+       encode(sha256(coalesce(l.envelope_raw, convert_to((l.envelope -> 'event_data')::text, 'UTF8'))), 'hex')
+           AS body_digest,
+       ARRAY(SELECT o.import_key FROM deadletters_occurrences o WHERE o.dead_letter_id = l.dead_letter_id)
+           AS import_keys,
+       l.occurrence_count, l.last_recovery_at, l.current_item_id, l.recovery_status AS status,
+       (l.origin ? 'is_rejected') IS TRUE AS is_rejected, l.source_reason, l.dead_lettered_at AS failed_at
   FROM wh_dead_letters l
  WHERE l.dead_letter_id = ANY (%s::uuid[] || ARRAY(SELECT deadletters_find_imported(%s::uuid[])))
    AND l.source_table = coalesce(%s, l.source_table)
@@ -237,9 +240,10 @@ class Matcher:
         self.letters: dict[UUID, Candidate] = {}
         self.own_by_source_id: dict[UUID, Candidate] = {}
         self.by_first_id: defaultdict[UUID, list[Candidate]] = defaultdict(list)
-        for side_name, sightings, *columns in rows:
-            side = Side(side_name) if side_name else None
-            letter = Candidate(side, Sightings.load(sightings, side), *columns)
+        for row in rows:
+            side = Side(row.side) if row.side else None
+            parsed = row._replace(side=side, sightings=Sightings.load(row.sightings, side))
+            letter = Candidate(**parsed._asdict())
             self.letters[letter.id] = letter
             self.by_first_id[letter.original_id or letter.source_id].append(letter)
             if letter.source == self.source:

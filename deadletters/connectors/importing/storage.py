@@ -211,4 +211,5 @@ def _find_broker_copies(arrivals: Sequence[Arrival]) -> list[int]:
 
 
 def _find_imported(source_ids: Sequence[UUID]) -> list[UUID]:
-    return [row[0] for row in fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])]
+    rows = fetch_all("SELECT deadletters_find_imported(%s::uuid[])", [uuid_array(source_ids)])
+    return [letter_id for (letter_id,) in rows]

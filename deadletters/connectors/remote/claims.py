@@ -140,10 +140,11 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     rows = _get_rows(source).filter(pk__in=[each.recovery_id for each in acknowledgements])
     if not acknowledgements or not _lock(rows):
         return
-    states = {pk: state for pk, *state in rows.values_list("pk", "lease_token", "created_at")}
+    states = {row.pk: row for row in rows.values_list("pk", "lease_token", "created_at", named=True)}
     accepted: dict[UUID, Acknowledgement] = {}
     for each in sorted(acknowledgements, key=lambda each: each.outcome != "published"):
-        if each.recovery_id in states and (each.outcome == "published" or each.claim_id == states[each.recovery_id][0]):
+        state = states.get(each.recovery_id)
+        if state and (each.outcome == "published" or each.claim_id == state.lease_token):
             accepted.setdefault(each.recovery_id, each)
     if not accepted:
         return
@@ -161,7 +162,7 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
             results.append(Result(delivery, OutcomeKind.UNCONFIRMED, row.attempts + 1, failure=failure))
         elif outcome == "refused":
             results.append(_end(delivery, failure.message))
-        elif states[row.message_id][1] < cutoff:
+        elif states[row.message_id].created_at < cutoff:
             results.append(_end(delivery, f"The message was not published within {max_wait:,.0f} seconds: {error}"))
         else:
             results.append(Result(delivery, OutcomeKind.RELEASED, row.attempts, failure=failure, delay=RELEASE_DELAY))

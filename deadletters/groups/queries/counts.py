@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 from uuid import UUID
 
 from deadletters.models import DeadLetter
-from queues.db import fetch_all, fetch_value
+from queues.db import as_dict, fetch_all, fetch_value
 
 
 @dataclass
@@ -80,7 +80,7 @@ def get_hourly_counts(
     rows = fetch_all(
         """
         WITH fingerprints AS (SELECT * FROM deadletters_group_fingerprints WHERE group_id = ANY (%s))
-        SELECT f.group_id, h.hour, h.generation, sum(h.occurrence_count)::bigint
+        SELECT f.group_id, h.hour AS at, h.generation, sum(h.occurrence_count)::bigint AS failures
           FROM (SELECT fingerprint, version, hour, generation, source_table, occurrence_count
                   FROM deadletters_group_hours
                 UNION ALL
@@ -95,8 +95,8 @@ def get_hourly_counts(
         [list(group_ids), since, source],
     )
     counts: dict[UUID, list[FailureCount]] = {group_id: [] for group_id in group_ids}
-    for group_id, *values in rows:
-        counts[group_id].append(FailureCount(*values))
+    for row in rows:
+        counts[row.group_id].append(FailureCount(**as_dict(row, without="group_id")))
     return counts
 
 
@@ -104,7 +104,7 @@ def get_totals(unit: Literal["hour", "minute"], since: datetime, source: str | N
     """Return the counts of all groups combined, oldest first. Counts by minute are stored only for two hours."""
     table = "deadletters_hourly_totals" if unit == "hour" else "deadletters_minute_totals"
     sql = f"""
-        SELECT {unit}, generation, sum(occurrence_count)::bigint
+        SELECT {unit} AS at, generation, sum(occurrence_count)::bigint AS failures
           FROM (SELECT {unit}, generation, source_table, occurrence_count FROM {table}
                 UNION ALL
                 SELECT date_trunc('{unit}', minute, 'UTC'), generation, source_table, occurrence_count
@@ -112,4 +112,4 @@ def get_totals(unit: Literal["hour", "minute"], since: datetime, source: str | N
          WHERE {unit} >= %s AND source_table = coalesce(%s, source_table)
          GROUP BY 1, 2 HAVING sum(occurrence_count) > 0 ORDER BY 1, 2
     """  # noqa: S608 - built from constants
-    return [FailureCount(*row) for row in fetch_all(sql, [since, source])]
+    return [FailureCount(**row._asdict()) for row in fetch_all(sql, [since, source])]

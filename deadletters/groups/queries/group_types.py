@@ -12,7 +12,7 @@ from django.db.models.functions import Collate, Left
 from deadletters.groups.queries.message_types import MAX_TYPE_LENGTH
 from deadletters.models import DeadLetter, GroupFingerprint
 from deadletters.models.letters import TYPE_PREFIX
-from queues.db import fetch_all
+from queues.db import as_dict, fetch_all
 
 MAX_TYPES = 200
 """The pairs of a type and a source that are read for each fingerprint."""
@@ -22,7 +22,8 @@ _KEY = f'left(l.message_type, {TYPE_PREFIX}) COLLATE "C"'
 _LETTERS = "wh_dead_letters l WHERE l.error_fingerprint = f.fingerprint AND l.error_fingerprint_version = f.version"
 _NEXT = f"SELECT {_KEY} AS key, l.source_table, l.dead_lettered_at, l.first_dead_lettered_at FROM {_LETTERS}"  # noqa: S608
 _LIST_TYPES = f"""
-SELECT f.group_id, newest.name, t.source_table, t.first_dead_lettered_at, newest.dead_lettered_at
+SELECT f.group_id, newest.name, t.source_table AS source, t.first_dead_lettered_at AS first_seen_at,
+       newest.dead_lettered_at AS last_seen_at
   FROM deadletters_group_fingerprints f
  CROSS JOIN LATERAL (
        WITH RECURSIVE scan AS (
@@ -58,8 +59,8 @@ def list_types(group_ids: Sequence[UUID], *, prefix: str = "", source: str = "")
     """Return each group's types that start with `prefix`, most recently seen first. A name can repeat."""
     types = defaultdict(list)
     params = {"group_ids": list(group_ids), "prefix": prefix, "source": source, "limit": MAX_TYPES}
-    for group_id, *values in fetch_all(_LIST_TYPES, params):
-        types[group_id].append(GroupType(*values))
+    for row in fetch_all(_LIST_TYPES, params):
+        types[row.group_id].append(GroupType(**as_dict(row, without="group_id")))
     return types
 
 

@@ -81,7 +81,7 @@ LEFT JOIN (SELECT f.group_id, sum(a.n)::bigint AS n
             GROUP BY 1) amounts USING (group_id)
 """
 _RANK_IN_SOURCE = f"""
-SELECT * FROM (SELECT group_id, {{rank}} AS rank, count(*) OVER () FROM ({SOURCE_GROUPS}) s {{join}}) ranked
+SELECT * FROM (SELECT group_id, {{rank}} AS rank, count(*) OVER () AS total FROM ({SOURCE_GROUPS}) s {{join}}) ranked
  WHERE %(after_id)s::uuid IS NULL OR (rank, group_id) < (%(after_rank)s, %(after_id)s)
  ORDER BY rank DESC, group_id DESC LIMIT %(limit)s
 """  # noqa: S608 - built from constants
@@ -190,7 +190,7 @@ def rank_in_source(
     }
     rows = fetch_all(_RANK_IN_SOURCE.format(rank=column or "coalesce(n, 0)", join=join), params)
     cursors = [Cursor(at=rank, id=pk) if column else CountCursor(count=rank, id=pk) for pk, rank, _total in rows]
-    return cursors, rows[0][-1] if rows else 0
+    return cursors, rows[0].total if rows else 0
 
 
 def _get_rate_start(now: datetime) -> datetime:
@@ -199,8 +199,12 @@ def _get_rate_start(now: datetime) -> datetime:
 
 def get_suggestions() -> Mapping[str, Sequence[str]]:
     """Return the message "types" and "owners" of recent groups, except those that contain a secret."""
-    rows = FailureGroup.objects.order_by("-last_seen_at").values_list("message_type", "owner")[:SUGGESTION_SAMPLE_SIZE]
-    values: dict[str, set[str | None]] = {"types": {row[0] for row in rows}, "owners": {row[1] for row in rows}}
+    newest = FailureGroup.objects.order_by("-last_seen_at")
+    rows = newest.values_list("message_type", "owner", named=True)[:SUGGESTION_SAMPLE_SIZE]
+    values: dict[str, set[str | None]] = {
+        "types": {row.message_type for row in rows},
+        "owners": {row.owner for row in rows},
+    }
     return {
         key: sorted(name for name in names if name and mask_text(name) == name)[:MAX_SUGGESTIONS]
         for key, names in values.items()

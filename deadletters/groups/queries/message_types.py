@@ -16,7 +16,7 @@ from deadletters.filters import CountCursor, Cursor, CursorPage, GroupFilter, Le
 from deadletters.letters.search import fold
 from deadletters.models import RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME, TYPE_PREFIX
-from queues.db import fetch_all
+from queues.db import as_dict, fetch_all
 from queues.masking.text import mask_text
 
 SCAN_LIMIT = 10_000
@@ -106,8 +106,9 @@ SELECT t.prefix, counts.open, counts.total, oldest.dead_lettered_at
 """  # noqa: S608 - built from constants
 
 _COUNT_IN_SOURCE = f"""
-SELECT name, max(dead_lettered_at), min(dead_lettered_at),
-       count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}), count(*), sum(count(*)) OVER ()
+SELECT name, max(dead_lettered_at) AS last_seen, min(dead_lettered_at) AS first_seen,
+       count(*) FILTER (WHERE recovery_status = {RecoveryStatus.PENDING}) AS open, count(*) AS total,
+       sum(count(*)) OVER () AS scanned
   FROM (SELECT left(message_type, {MAX_TYPE_LENGTH}) AS name, recovery_status, dead_lettered_at
           FROM wh_dead_letters WHERE source_table = %s AND dead_lettered_at >= '{EARLIEST_TIME}'
          ORDER BY dead_lettered_at DESC, dead_letter_id DESC LIMIT %s) sample
@@ -119,11 +120,8 @@ def get_page(filters: GroupFilter) -> TypePage:
     """Return one page of the message types whose masked name contains `filters.q`."""
     if filters.source:
         records = fetch_all(_COUNT_IN_SOURCE, [filters.source_table, SCAN_LIMIT, MAX_TYPES + 1])
-        types = [
-            TypeRow(name=name, last_seen=last, first_seen=first, open=open_count, total=total, source=filters.source)
-            for name, last, first, open_count, total, _scanned in records
-        ]
-        type_limit, is_sampled = MAX_TYPES, bool(records) and records[0][-1] >= SCAN_LIMIT
+        types = [TypeRow(**as_dict(record, without="scanned"), source=filters.source) for record in records]
+        type_limit, is_sampled = MAX_TYPES, bool(records) and records[0].scanned >= SCAN_LIMIT
         rows, is_late = _search(types[:type_limit], filters.q)
     else:
         types = [TypeRow(name=name, last_seen=last) for name, last in fetch_all(_LIST_TYPES, [MAX_TYPES + 1])]

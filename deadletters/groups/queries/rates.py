@@ -83,7 +83,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     hours = [current - timedelta(hours=age) for age in range(task_counts.RETENTION // timedelta(hours=1))]
     hours = [hour for hour in hours if hour >= start]  # A list, so that the index finds each row of a task directly.
     uncounted = SourceWorker.objects.filter(counts_sequence=None, last_seen_at__gte=start).values("source")
-    counts = TaskCount.objects.filter(hour__in=hours, source__in={key[0] for key in keys})
+    counts = TaskCount.objects.filter(hour__in=hours, source__in={source for source, _task in keys})
     by_hour = counts.values("source", "hour").annotate(names=Count("*"))
     capped = by_hour.filter(names__gte=task_counts.MAX_TASKS - task_counts.RESERVED_TASKS).values("source")
     later = Case(
@@ -97,7 +97,7 @@ def get_rates(row: GroupRow, letters: Sequence[DeadLetter], start: datetime, now
     is_carried_over = Q(hour__gt=hour_before - REPORT_DELAY, failure_reported_at__gte=first_failed_at)
     in_incident = Q(hour__gt=hour_before) | is_carried_over
     totals: Any = (
-        counts.filter(task__in={key[1] for key in keys})
+        counts.filter(task__in={task for _source, task in keys})
         .alias(began_at=Coalesce("started_at", "hour"))
         .values("source", "task")
         .annotate(

@@ -50,7 +50,7 @@ class Changes(NamedTuple):
 def get_seen(source: str, group_ids: Sequence[UUID]) -> Mapping[UUID, Seen]:
     """Return the times of a source's failures by group. Groups without a letter from the source are omitted."""
     rows = fetch_all(SOURCE_GROUPS, {"source": source, "group_ids": list(group_ids)})
-    return {group_id: Seen(first, last) for group_id, first, last, *_ in rows}
+    return {row.group_id: Seen(row.first_seen_at, row.last_seen_at) for row in rows}
 
 
 def get_changes(source: str, since: datetime, *, limit: int, group_ids: list[UUID] | None = None) -> Changes:

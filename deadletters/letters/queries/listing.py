@@ -184,9 +184,9 @@ def select_newest(
 ) -> tuple[Sequence[QuerySet[DeadLetter]], bool]:
     """Return disjoint querysets that each read up to `limit` letters, and whether older letters were left out."""
     candidates = [letters.filter(condition) for letters in _apply_indexed_filters(filters, now)]
-    ends = merge_newest((letters.values_list(*SORT_KEY) for letters in candidates), 1, offset=limit) if limit else []
-    is_newer = newer_than(Cursor(at=ends[0][0], id=ends[0][1]) if ends else None)
-    return [_apply_scan_filters(letters.filter(is_newer), filters) for letters in candidates], bool(ends)
+    end = _find_cursor(candidates, offset=limit) if limit else None
+    is_newer = newer_than(end)
+    return [_apply_scan_filters(letters.filter(is_newer), filters) for letters in candidates], end is not None
 
 
 def select_for_action(
@@ -403,8 +403,7 @@ def _search_payloads(
         remaining = [letters.filter(older_than(start)) for letters in candidates]
         try:
             with statement_timeout(deadline - time.monotonic()):
-                ends = merge_newest((letters.values_list(*SORT_KEY) for letters in remaining), 1, offset=size - 1)
-            end = Cursor(at=ends[0][0], id=ends[0][1]) if ends else None
+                end = _find_cursor(remaining, offset=size - 1)
             window = [letters.filter(_up_to(end)) for letters in remaining]
             # The array hides the limit from the planner. It would expect an early match, and look up each payload.
             matches = [
@@ -437,6 +436,12 @@ def merge_newest(querysets: Iterable[QuerySet[Any, Any]], limit: int, offset: in
     return list(first.union(*others, all=True).order_by(*ORDER)[:limit] if others else first)
 
 
+def _find_cursor(querysets: Iterable[QuerySet[Any, Any]], offset: int) -> Cursor | None:
+    """Return the cursor of the newest letter that follows the first `offset` of any queryset, if there is one."""
+    rows = merge_newest((letters.values_list(*SORT_KEY, named=True) for letters in querysets), 1, offset=offset)
+    return Cursor(at=rows[0].dead_lettered_at, id=rows[0].dead_letter_id) if rows else None
+
+
 def _get_unindexed_condition(filters: LetterFilter) -> Q:
     if filters.names_secret:
         return Q()
@@ -463,9 +468,9 @@ def _scan(
         matches = _apply_scan_filters(letters, filters)
         if requires_scan(filters):
             # A range condition, unlike a LIMIT subquery, lets the index scan stop as soon as the page is full.
-            first_skipped = letters.order_by(*ORDER).values_list("dead_lettered_at", "pk")[limit:].first()
+            first_skipped = letters.order_by(*ORDER).values_list("dead_lettered_at", "pk", named=True)[limit:].first()
             if first_skipped:
-                matches = matches.filter(newer_than(Cursor(at=first_skipped[0], id=first_skipped[1])))
+                matches = matches.filter(newer_than(Cursor(at=first_skipped.dead_lettered_at, id=first_skipped.pk)))
                 truncated = True
         querysets.append(matches)
     return querysets, truncated

@@ -156,13 +156,13 @@ def purge_selection(
     authorize_selection(user, ACTIONS["purge"].permission, *querysets)
     is_allowed = get_allowed_sources(user, ACTIONS["purge"].permission).as_filter()
     for letters in (queryset.filter(is_allowed) for queryset in querysets):
-        sort_keys = letters.order_by(*listing.ORDER).values_list("dead_lettered_at", "pk")
+        sort_keys = letters.order_by(*listing.ORDER).values_list("dead_lettered_at", "pk", named=True)
         cursor = None
         while batch := list(sort_keys.filter(listing.older_than(cursor))[:MAX_PURGED]):
-            cursor = Cursor(at=batch[-1][0], id=batch[-1][1])
+            cursor = Cursor(at=batch[-1].dead_lettered_at, id=batch[-1].pk)
             with transaction.atomic():
                 # Apply the filter again under lock: a letter may have been resolved or reopened since it was read.
-                locked = letters.filter(pk__in=[pk for _at, pk in batch]).order_by("pk").select_for_update(of=["self"])
+                locked = letters.filter(pk__in=[row.pk for row in batch]).order_by("pk").select_for_update(of=["self"])
                 ids = [letter.pk for letter in locked.only("pk")]
                 result = purge_letters(user=user, dead_letter_ids=ids, reason=reason, unblock_streams=unblock_streams)
             yield result

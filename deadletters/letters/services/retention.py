@@ -107,18 +107,18 @@ def delete_expired(*, seconds: float, actor: log.Actor = ACTOR) -> Iterator[tupl
         status = next(iter(pending))
         letters = pending.pop(status)
         oldest = letters.order_by("dead_lettered_at", "pk")
-        rows = list(oldest.values_list("dead_lettered_at", "pk", "envelope_bytes")[:BATCH_SIZE])
+        rows = list(oldest.values_list("dead_lettered_at", "pk", "envelope_bytes", named=True)[:BATCH_SIZE])
         if not rows:
             continue
-        bytes_before = accumulate((size or 0 for _at, _pk, size in rows[:-1]), initial=0)
+        bytes_before = accumulate((row.envelope_bytes or 0 for row in rows[:-1]), initial=0)
         rows = [row for row, total in zip(rows, bytes_before, strict=True) if total < BATCH_BYTES]
+        last = rows[-1]
         with transaction.atomic():
-            batch = oldest.filter(pk__in=[pk for _at, pk, _size in rows], dead_lettered_at__lte=rows[-1][0])
+            batch = oldest.filter(pk__in=[row.pk for row in rows], dead_lettered_at__lte=last.dead_lettered_at)
             letter_ids = list(batch.select_for_update(skip_locked=True).values_list("pk", flat=True))
             count = _archive_and_delete(letter_ids, status, actor) if letter_ids else 0
-        last_at, last_id, _size = rows[-1]
-        is_later = Q(dead_lettered_at__gt=last_at) | Q(pk__gt=last_id)
-        pending[status] = expired[status].filter(is_later, dead_lettered_at__gte=last_at)
+        is_later = Q(dead_lettered_at__gt=last.dead_lettered_at) | Q(pk__gt=last.pk)
+        pending[status] = expired[status].filter(is_later, dead_lettered_at__gte=last.dead_lettered_at)
         yield status, count
 
 

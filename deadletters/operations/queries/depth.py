@@ -62,9 +62,10 @@ WITH ranges (name, starts_at, ends_before) AS (
                 WHEN 'source' IN (SELECT kind FROM pauses) OR lane IN (SELECT value FROM pauses) THEN 'paused'
                 ELSE 'waiting'
            END AS state,
-           count(*),
+           count(*) AS message_count,
            min(scheduled_for) FILTER (WHERE is_next AND (
                lane IN (SELECT name FROM unreachable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
+               AS oldest_due_at
       FROM messages GROUP BY 1, 2
 ), blocked_streams AS (
     SELECT FROM wh_streams
@@ -72,7 +73,7 @@ WITH ranges (name, starts_at, ends_before) AS (
            SELECT %(source)s UNION SELECT %(source)s || ':' || perspective_name FROM queues_perspective_subscriptions)
      LIMIT %(count_cap)s + 1
 )
-SELECT * FROM (SELECT count(*) FROM blocked_streams) blocked LEFT JOIN states ON true
+SELECT * FROM (SELECT count(*) AS blocked_streams FROM blocked_streams) blocked LEFT JOIN states ON true
 """
 
 
@@ -126,17 +127,17 @@ def get_depth(source: str, *, now: datetime, due_only: bool = False) -> Depth:
     counts = dict.fromkeys(STATES, 0)
     capped: set[str] = set()
     oldest_due_at = None
-    for _, due_range, state, count, earliest_due_at in rows:
-        if state == "over_limit":
-            capped |= STATES_BY_RANGE[due_range]
-        elif state is not None:
-            counts[state] += count
-        if state == "waiting":
-            oldest_due_at = earliest_due_at
+    for row in rows:
+        if row.state == "over_limit":
+            capped |= STATES_BY_RANGE[row.due_range]
+        elif row.state is not None:
+            counts[row.state] += row.message_count
+        if row.state == "waiting":
+            oldest_due_at = row.oldest_due_at
     return Depth(
         counts=counts,
         capped=capped,
-        blocked_streams=rows[0][0],
+        blocked_streams=rows[0].blocked_streams,
         oldest_due_at=oldest_due_at,
         scan_limit=SCAN_LIMIT if "waiting" in capped else None,
     )

@@ -40,15 +40,16 @@ def get_blocked_streams(filters: StreamFilter) -> CursorPage[BlockedStream]:
         later = Q(queue=filters.after.queue, stream_id__gt=filters.after.id) | Q(queue__gt=filters.after.queue)
         streams = streams.filter(later)
     columns = ("queue", "stream_id", "held_by")
-    keys = list(streams.order_by("queue", "stream_id").values_list(*columns)[: filters.size + 1])
+    keys: list[Any] = list(streams.order_by("queue", "stream_id").values_list(*columns, named=True)[: filters.size + 1])
     page_keys = keys[: filters.size]
-    letters = get_summaries(held_by for *_, held_by in page_keys)
-    waiting = count_stream_messages([(queue, stream_id) for queue, stream_id, _ in page_keys], COUNT_CAP + 1)
+    letters = get_summaries(key.held_by for key in page_keys)
+    waiting = count_stream_messages([(key.queue, key.stream_id) for key in page_keys], COUNT_CAP + 1)
     rows = [
         BlockedStream(Queue.named(queue), stream_id, held_by, letters.get(held_by), waiting[queue, stream_id])
         for queue, stream_id, held_by in page_keys
     ]
-    next_cursor = StreamCursor(queue=page_keys[-1][0], id=page_keys[-1][1]) if len(keys) > filters.size else None
+    has_next = len(keys) > filters.size
+    next_cursor = StreamCursor(queue=page_keys[-1].queue, id=page_keys[-1].stream_id) if has_next else None
     return CursorPage(rows=rows, next=next_cursor)
 
 

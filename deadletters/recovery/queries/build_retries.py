@@ -24,7 +24,7 @@ def build_retry_groups(build: str, after: UUID | None, limit: int) -> tuple[Sequ
     rows = fetch_all(
         "SELECT group_id, is_due FROM deadletters_build_retry_groups(%s, %s, %s)", [build, after or UUID(int=0), limit]
     )
-    return [group_id for group_id, is_due in rows if is_due], (rows[-1][0] if len(rows) == limit else None)
+    return [group_id for group_id, is_due in rows if is_due], (rows[-1].group_id if len(rows) == limit else None)
 
 
 def build_retry_fixed_groups(build: str, source: str, limit: int) -> Sequence[UUID]:

@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.models import Disposition, ItemState, RecoveryItem, RecoveryStatus
-from queues.db import fetch_all
+from queues.db import Row, fetch_all
 
 MAX_ITEMS = 100_000
 MAX_TYPE_COUNTS = 1_000
@@ -78,7 +78,7 @@ class IdenticalCalls:
         return _("%(letters)s letters are copies of %(calls)s calls") % numbers
 
 
-def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[tuple[Any, ...]]:
+def query_items(sql: str, run_id: UUID, **params: Any) -> Sequence[Row]:
     """Run a query that reads from the `items` CTE, and return its rows."""
     return fetch_all(ITEMS_CTE + sql, {"run": run_id, "max_items": MAX_ITEMS, **params})
 
@@ -92,26 +92,26 @@ def is_truncated(run_id: UUID) -> bool:
 def count_by_type(run_id: UUID) -> Sequence[TypeCount]:
     """Count letters by source, type and target, largest count first."""
     sql = f"""
-        SELECT l.source_table, left(l.message_type, 500),
-               left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500), count(*)
+        SELECT l.source_table AS source, left(l.message_type, 500) AS type,
+               left(coalesce({DESTINATION_SQL}, l.perspective_name, ''), 500) AS target, count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          GROUP BY 1, 2, 3 ORDER BY 4 DESC, 1, 2, 3 LIMIT %(limit)s
     """  # noqa: S608 - built from constants
-    return [TypeCount(*row) for row in query_items(sql, run_id, limit=MAX_TYPE_COUNTS)]
+    return [TypeCount(**row._asdict()) for row in query_items(sql, run_id, limit=MAX_TYPE_COUNTS)]
 
 
 def count_by_error(run_id: UUID) -> Sequence[ErrorCount]:
     """Count letters by fingerprint, largest count first."""
     sql = """
-        SELECT l.error_fingerprint, count(*),
+        SELECT l.error_fingerprint AS fingerprint, count(*),
                (SELECT d.dead_lettered_at FROM wh_dead_letters d
                  WHERE d.error_fingerprint = l.error_fingerprint AND d.dead_lettered_at IS NOT NULL
                    AND d.error_fingerprint_version = l.error_fingerprint_version
-                 ORDER BY 1 DESC LIMIT 1)
+                 ORDER BY 1 DESC LIMIT 1) AS last_failed_at
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          WHERE l.error_fingerprint IS NOT NULL GROUP BY 1, l.error_fingerprint_version ORDER BY 2 DESC, 1
     """
-    return [ErrorCount(*row) for row in query_items(sql, run_id)]
+    return [ErrorCount(**row._asdict()) for row in query_items(sql, run_id)]
 
 
 def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
@@ -135,18 +135,18 @@ def summarize_ages(run_id: UUID, now: datetime) -> AgeSummary:
 
 def count_streams(run_id: UUID) -> int:
     """Count the streams that the letters belong to."""
-    return int(query_items("SELECT count(DISTINCT stream_id) FROM items", run_id)[0][0])
+    return int(query_items("SELECT count(DISTINCT stream_id) FROM items", run_id)[0].count)
 
 
 def count_identical_calls(run_id: UUID) -> IdenticalCalls:
     """Count the letters that share their call with another, in the whole run."""
     sql = """
-        SELECT coalesce(sum(letters), 0)::integer, count(*)
+        SELECT coalesce(sum(letters), 0)::integer AS letters, count(*) AS calls
           FROM (SELECT count(*) AS letters FROM deadletters_recovery_items
                  WHERE run_id = %s AND state = 'waiting' AND call_id IS NOT NULL
                  GROUP BY call_id HAVING count(*) > 1) calls
     """
-    return IdenticalCalls(*fetch_all(sql, [run_id])[0])
+    return IdenticalCalls(**fetch_all(sql, [run_id])[0]._asdict())
 
 
 def count_by_refused_signature(run_id: UUID) -> dict[str, int]:
@@ -161,11 +161,11 @@ def count_by_refused_signature(run_id: UUID) -> dict[str, int]:
 def count_unsendable(run_id: UUID) -> Unsendable:
     """Count the letters that would be skipped if the run started now."""
     sql = f"""
-        SELECT count(*) FILTER (WHERE is_changed), count(*) FILTER (WHERE NOT is_changed AND is_held)
+        SELECT count(*) FILTER (WHERE is_changed) AS changed, count(*) FILTER (WHERE NOT is_changed AND is_held) AS held
           FROM (SELECT (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) AS is_changed,
                        l.operator_disposition = {Disposition.HOLD_INDEFINITELY}
                        OR (l.recovery_status = {RecoveryStatus.HELD}
                            AND l.source_reason = 'recovery_logged_error') AS is_held
                   FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id)) letters
     """  # noqa: S608 - built from constants
-    return Unsendable(*query_items(sql, run_id)[0])
+    return Unsendable(**query_items(sql, run_id)[0]._asdict())

@@ -60,7 +60,7 @@ def find_handled_before(run_id: UUID) -> Affected:
                         WHERE d.message_id = l.source_id AND d.outcome = 'success'
                           AND d.source = CASE l.source_table WHEN 'broker' THEN 'wh_inbox' ELSE l.source_table END)
     """
-    return Affected(count=query_items(sql, run_id)[0][0])
+    return Affected(count=query_items(sql, run_id)[0].count)
 
 
 def find_overtaken(run_id: UUID) -> Affected:
@@ -82,9 +82,9 @@ def find_overtaken(run_id: UUID) -> Affected:
              + (SELECT count(*) FROM letters l
                   JOIN wh_perspective_cursors c USING (stream_id, perspective_name)
                   JOIN wh_event_store e ON e.event_id = (l.source_row->>'event_id')::uuid
-                 WHERE l.source_table = 'wh_perspective_events' AND c.version > e.version)
+                 WHERE l.source_table = 'wh_perspective_events' AND c.version > e.version) AS count
     """  # noqa: S608 - built from constants
-    return Affected(count=query_items(sql, run_id)[0][0])
+    return Affected(count=query_items(sql, run_id)[0].count)
 
 
 def find_blocked(run_id: UUID) -> Affected:
@@ -95,7 +95,7 @@ def find_blocked(run_id: UUID) -> Affected:
          WHERE NOT EXISTS (
                SELECT FROM deadletters_recovery_items i WHERE i.run_id = %(run)s AND i.dead_letter_id = blocker.id)
     """
-    return Affected(count=query_items(sql, run_id)[0][0])
+    return Affected(count=query_items(sql, run_id)[0].count)
 
 
 def find_failing_now(errors: Sequence[ErrorCount], now: datetime) -> Affected:
@@ -164,7 +164,7 @@ def find_exchange_changes(run_id: UUID) -> Affected:
          WHERE l.source_table = ANY (%(sources)s)
            AND deadletters_keeps_routing_key(l.metadata, l.origin, {DESTINATION_SQL})
     """  # noqa: S608 - built from constants
-    return Affected(count=query_items(sql, run_id, sources=sources)[0][0] if sources else 0)
+    return Affected(count=query_items(sql, run_id, sources=sources)[0].count if sources else 0)
 
 
 def find_unclaimed(type_counts: Sequence[TypeCount]) -> Affected | None:
