@@ -119,8 +119,10 @@ class Simulation:
         return {"counts": counts, "complete": self.is_complete}
 
 
-def simulate(change: PolicyChange, *, seconds: float = SIMULATE_SECONDS) -> Simulation:
+def simulate(change: PolicyChange, *, seconds: float | None = None) -> Simulation:
     """Compute the effect of a change without saving anything. Returns a partial result after `seconds`."""
+    if seconds is None:
+        seconds = SIMULATE_SECONDS
     deadline = time.monotonic() + seconds
     before, after = change.get_policy_sets(list(RecoveryPolicy.objects.all()))
     now = database_now()
