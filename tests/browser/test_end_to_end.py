@@ -21,6 +21,7 @@ def run_workers(shop):
         assert shop.run(*command.split()).wait() == 0, shop.log()
 
 
+@pytest.mark.essential
 def test_worst_group_is_found_on_the_overview_and_recovered_in_three_clicks(open_page, shop):
     for number in range(COUNT):
         send("test.FailUntilGate", number)

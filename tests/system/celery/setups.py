@@ -73,8 +73,13 @@ MORE_FULL_LISTS = [
 ]
 """These do too, but not in CI."""
 
-PAIRS = [
+ESSENTIAL_PAIRS = [
     Setup("prefork", "valkey", "oldest", "nobackend", "plain"),
+    Setup("prefork", "quorum", "newest", "django", "sentry", "http"),
+]
+"""These run the representative cases in the short gate, one for each way of reporting."""
+
+MORE_PAIRS = [
     Setup("threads", "classic", "oldest", "nobackend", "sentry", "http"),
     Setup("gevent", "quorum", "newest", "nobackend", "otel"),
     Setup("solo", "sqs", "oldest", "nobackend", "plain"),
@@ -82,7 +87,6 @@ PAIRS = [
     Setup("threads", "quorum", "newest", "redis", "plain"),
     Setup("gevent", "sqs", "newest", "redis", "sentry", "http"),
     Setup("solo", "valkey", "newest", "redis", "otel", "http"),
-    Setup("prefork", "quorum", "newest", "django", "sentry", "http"),
     Setup("threads", "sqs", "oldest", "django", "otel"),
     Setup("gevent", "valkey", "oldest", "django", "plain"),
     Setup("solo", "classic", "oldest", "django", "sentry"),
@@ -93,7 +97,7 @@ PAIRS = [
     Setup("threads", "classic", "oldest", "django_down", "plain", "http"),
     Setup("gevent", "quorum", "newest", "django_down", "sentry"),
 ]
-"""These run the representative cases. With `SOLO_OUTAGES`, they contain every supported pair of values."""
+"""These run them in the full gate. Both lists and `SOLO_OUTAGES` together contain every supported pair of values."""
 
 SOLO_OUTAGES = [
     Setup("solo", "quorum", "newest", "redis_down", "sentry"),

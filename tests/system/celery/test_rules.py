@@ -21,9 +21,10 @@ from tests.system.celery.cases import CASES, get_representative_cases
 from tests.system.celery.rules import drop_repeated_crashes
 from tests.system.celery.setups import (
     DIMENSIONS,
+    ESSENTIAL_PAIRS,
     FULL_LIST,
     MORE_FULL_LISTS,
-    PAIRS,
+    MORE_PAIRS,
     SOLO_OUTAGES,
     UNSUPPORTED_PAIRS,
     Setup,
@@ -58,7 +59,11 @@ def test_full_list(deploy, setup):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("setup", CHOSEN_SETUPS or PAIRS, ids=str)
+@pytest.mark.parametrize(
+    "setup",
+    CHOSEN_SETUPS or [*(pytest.param(setup, marks=pytest.mark.essential) for setup in ESSENTIAL_PAIRS), *MORE_PAIRS],
+    ids=str,
+)
 def test_representative_cases(deploy, setup):
     check_cases(deploy, setup, get_representative_cases(setup), has_control=False)
 
@@ -132,5 +137,5 @@ def test_only_a_crash_that_the_pool_repeats_counts_once(events, starts):
 def test_the_setups_cover_every_supported_pair_of_values():
     pairs = {pair for first, second in combinations(DIMENSIONS.values(), 2) for pair in product(first, second)}
 
-    covered = {pair for setup in PAIRS + SOLO_OUTAGES for pair in combinations(setup, 2)}
+    covered = {pair for setup in ESSENTIAL_PAIRS + MORE_PAIRS + SOLO_OUTAGES for pair in combinations(setup, 2)}
     assert covered == pairs - UNSUPPORTED_PAIRS.keys()

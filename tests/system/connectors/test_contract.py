@@ -49,6 +49,7 @@ def get_bodies():
     return sorted(bytes(body) for body in DeadLetter.objects.values_list("envelope_raw", flat=True))
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("source", SOURCES + VARIANTS, indirect=True)
 def test_failures_are_imported_once_and_redelivered_byte_for_byte(source, lea):
     bodies = sorted(source.add_failures(3))
@@ -65,6 +66,7 @@ def test_failures_are_imported_once_and_redelivered_byte_for_byte(source, lea):
     assert not DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).exists()
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("source", SOURCES + VARIANTS, indirect=True)
 def test_each_further_failure_reopens_the_same_letter(source, lea):
     source.add_failures(1)
@@ -173,6 +175,7 @@ def test_task_is_never_unpickled_and_only_its_json_arguments_can_be_edited(sourc
     assert not (tmp_path / "unpickled").exists()
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("step", IMPORT_STEPS)
 @pytest.mark.parametrize("source", SOURCES, indirect=True)
@@ -187,6 +190,7 @@ def test_killed_import_neither_loses_nor_repeats_a_failure(source, step):
     assert Occurrence.objects.count() == 3
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("step", REDELIVERY_STEPS)
 @pytest.mark.parametrize("source", SOURCES, indirect=True)

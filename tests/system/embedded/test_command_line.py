@@ -208,6 +208,7 @@ def test_run_reports_unreachable_database_without_password(start: Starter) -> No
     assert process.returncode == 1
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_run_survives_crashes_and_stops_cleanly(start: Starter, shared_tmp: Path) -> None:
     data = shared_tmp / "data"

@@ -58,6 +58,7 @@ def assert_same_schema(database, other):
     assert dumps[0] == dumps[1]
 
 
+@pytest.mark.essential
 def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered(old_host, migrated_database):
     before = read_contents(old_host)
     assert "queues.W010" in old_host.manage("check", "--database", "default").stderr
@@ -104,6 +105,7 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
     assert old_host.query("SELECT count(*) FROM wh_dead_letters WHERE recovery_status = 3") == [(9,)]
 
 
+@pytest.mark.essential
 def test_celery_task_of_the_baseline_is_recovered_by_a_worker(old_host):
     old_host.append(
         "shop/tasks.py",
@@ -122,6 +124,7 @@ def test_celery_task_of_the_baseline_is_recovered_by_a_worker(old_host):
     eventually(lambda: read_status() == RecoveryStatus.RECOVERED, "the task is recovered")
 
 
+@pytest.mark.essential
 def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(old_host):
     old_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.api.urls"))]')
     read_status = upgrade_and_recover(old_host, "billing")
@@ -150,6 +153,7 @@ def test_rabbitmq_letter_of_the_baseline_is_redelivered(old_host, rabbitmq_url):
         assert (queue.get(no_ack=True).payload, read_status()) == ({"order": 40}, RecoveryStatus.REDELIVERED)
 
 
+@pytest.mark.essential
 def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_work(old_host):
     subjects = "SELECT dead_letter_id, type, id FROM deadletters_subjects"
     before = set(old_host.query(subjects))

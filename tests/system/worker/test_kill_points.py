@@ -14,7 +14,7 @@ from queues.stats import get_stats
 from tests.support.workers import expire_leases
 from tests.system.worker.shop.kill_points import DRAINER_POINTS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.essential, pytest.mark.slow]
 
 KILLED = -signal.SIGKILL
 ATOMIC_TYPES = ["test.Sync", "test.Async", "test.SyncBatch"]

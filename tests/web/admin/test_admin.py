@@ -61,6 +61,7 @@ def test_links_lead_to_pages_that_an_operator_can_open(clients, rows):
     assert {link for link in links if client.get(link).status_code != 200} == set()
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_staff_without_a_role_is_denied(clients, rows):
     for model in ADMIN_MODELS:
@@ -69,6 +70,7 @@ def test_staff_without_a_role_is_denied(clients, rows):
     assert b"deadletters" not in clients[None].get(reverse("admin:index")).content
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ROLES)
 def test_write_permissions_by_role(clients, rows, role):

@@ -60,6 +60,7 @@ def test_every_operation_needs_a_token_even_with_a_session(admin_client):
     assert {(response.status_code, response["WWW-Authenticate"]) for response in responses} == {(401, "Bearer")}
 
 
+@pytest.mark.essential
 @pytest.mark.sweep
 @pytest.mark.parametrize("missing", sorted(PERMISSIONS))
 def test_operations_need_exactly_their_permissions(db, missing):

@@ -17,7 +17,7 @@ from tests.support.factories import create_user
 from tests.support.html import HTMX
 from tests.support.urls import SECRET, get_patterns, get_url
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.essential, pytest.mark.django_db]
 
 ROLES = {"viewer": "Viewers", "no_group": None, "operator": "Operators", "lead": "Leads", "superuser": None}
 POST_URLS = [name for name, rule in ACCESS_RULES.items() if "post" in rule.methods]

@@ -155,6 +155,7 @@ def run_command(*arguments: Any) -> str:
     return output.getvalue()
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.django_db
 def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplog):

@@ -15,7 +15,7 @@ from tests.support.grouping import create_group, get_action_data
 from tests.support.html import get_form_data
 from tests.support.urls import get_url
 
-pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
+pytestmark = [pytest.mark.essential, pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 
 
 def retry_now_by_disposition_in_api(api, _page, _tmp_path):

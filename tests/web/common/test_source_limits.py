@@ -56,7 +56,7 @@ from tests.support.protocol import RemoteWorker
 from tests.support.rows import insert_row
 from tests.support.urls import get_url
 
-pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("woken")]
+pytestmark = [pytest.mark.essential, pytest.mark.django_db, pytest.mark.usefixtures("woken")]
 
 INBOX, OUTBOX = "wh_inbox", "wh_outbox"
 HOLD, RELEASE = {"operator_disposition": Disposition.HOLD_INDEFINITELY}, {"operator_disposition": Disposition.NONE}

@@ -19,7 +19,7 @@ from tests.support.factories import create_user
 from tests.support.html import HTMX
 from tests.support.urls import PARAM_FACTORIES, SECRET, get_url
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.essential, pytest.mark.django_db]
 
 INVALID = {"text": "", "reason": "\x00", "row_version": "x"}
 

@@ -143,6 +143,7 @@ def get_state():
     return table_checksums(), OperatorAction.objects.filter(action="reveal").count()
 
 
+@pytest.mark.essential
 @pytest.mark.sweep
 @each_action_and_interface
 def test_action_needs_exactly_its_permissions(admin_client, interface, name):
