@@ -25,10 +25,12 @@ SELECT relname FROM pg_class
 _DUMP_SQL = "SELECT '{0}', json_agg(t ORDER BY t::text)::text FROM {0} t"
 _LOAD_SQL = "DELETE FROM {0}; INSERT INTO {0} SELECT * FROM json_populate_recordset(NULL::{0}, %s)"
 
-# Every run tries the same examples, unless TEST_RANDOM is set, as it is by `.ci/run --full`.
+IS_RANDOM = os.environ.get("TEST_RANDOM") == "1"
+"""Whether each run has its own examples and test order, as in `.ci/run --full`."""
+
 hypothesis.settings.register_profile(
     "deadletters",
-    derandomize=not os.environ.get("TEST_RANDOM"),
+    derandomize=not IS_RANDOM,
     database=None,
     print_blob=True,
     max_examples=25,
@@ -36,6 +38,13 @@ hypothesis.settings.register_profile(
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.load_profile("deadletters")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Shuffle the tests in the same way each time, unless a seed is given."""
+    if not IS_RANDOM and config.getoption("randomly_seed", None) == "default":
+        config.option.randomly_seed = 1
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
@@ -55,6 +64,7 @@ def pytest_collection_finish() -> None:
     """Exclude the collected modules from garbage collection, which saves about 12% of CPU time."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(20_000)  # At the default, collections still take 4%.
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -58,7 +58,8 @@ def test_drain_saves_its_counts_and_survives_their_rejection(inbox, trigger):
 
 
 @pytest.mark.django_db
-def test_locked_counts_do_not_block_a_drain(inbox):
+def test_locked_counts_do_not_block_a_drain(monkeypatch, inbox):
+    monkeypatch.setattr("deadletters.letters.store.COUNTS_TIMEOUT_SECONDS", 0.05)
     inbox.put()
     with lock_table("deadletters_task_counts"):
         assert inbox.drain().messages == 1
