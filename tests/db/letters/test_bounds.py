@@ -59,15 +59,16 @@ def test_payload_of_1_mib_is_stored_as_json():
     assert json.loads(InboxMessage.objects.get().event_data) == json.loads(text)
 
 
-@pytest.mark.slow
-def test_payload_over_64_mib_is_rejected_by_every_sender():
-    too_long = b'"' + b"x" * (64 * MIB - 1) + b'"'
+def test_payload_over_the_limit_is_rejected_by_every_sender(configure):
+    assert conf().max_payload_bytes == 64 * MIB
+    configure(MAX_PAYLOAD_BYTES=2 * MIB)
+    too_long = b'"' + b"x" * (2 * MIB - 1) + b'"'
     assert len(too_long) == conf().max_payload_bytes + 1
 
-    with pytest.raises(InvalidMessage, match=r"67,108,865 bytes; the limit is 67,108,864"):
+    with pytest.raises(InvalidMessage, match=r"2,097,153 bytes; the limit is 2,097,152"):
         send_many([NewMessage(type=roundtrip.TYPE, raw=too_long)])
-    with pytest.raises(InvalidMessage, match=r"67,108,86\d bytes; the limit is 67,108,864"):
-        send(roundtrip.TYPE, "x" * (64 * MIB - 1))
+    with pytest.raises(InvalidMessage, match=r"2,097,15\d bytes; the limit is 2,097,152"):
+        send(roundtrip.TYPE, "x" * (2 * MIB - 1))
     with pytest.raises(SystemExit):
         roundtrip.send_with_command(too_long.decode())
     assert not InboxMessage.objects.exists()

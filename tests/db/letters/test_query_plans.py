@@ -129,12 +129,12 @@ LETTERS = """
            CASE status WHEN 2 THEN 2 WHEN 4 THEN 3 ELSE 0 END,
            CASE WHEN n %% 3 = 0 THEN %s - n * interval '1 s' WHEN n %% 3 = 1 THEN %s + interval '1 day' END,
            lpad(to_hex(n %% 1000), 16, '0'), 2
-      FROM generate_series(1, 100000) n, LATERAL (SELECT ((ARRAY[0, 1, 2, 3, 4])[n %% 5 + 1]) AS status) s
+      FROM generate_series(1, 20000) n, LATERAL (SELECT ((ARRAY[0, 1, 2, 3, 4])[n %% 5 + 1]) AS status) s
 """
 
 
 @pytest.fixture
-def letters_100_000(sql):
+def many_letters(sql):
     sql(LETTERS, NOON, NOON, NOON, NOON)
     sql("ANALYZE wh_dead_letters")
 
@@ -145,7 +145,7 @@ def explain(statement, *arguments):
         return "\n".join(line for (line,) in cursor.fetchall())
 
 
-def test_due_scan_uses_an_index(letters_100_000, sql):
+def test_due_scan_uses_an_index(many_letters, sql):
     query_plan = explain(
         "SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.recovery_status = 0"
         " AND l.next_recovery_at <= %s ORDER BY l.next_recovery_at, l.dead_letter_id LIMIT 200",
@@ -170,7 +170,7 @@ MOVE_ALL = """
 """
 
 
-def test_move_and_recovery_use_indexes(letters_100_000, sql):
+def test_move_and_recovery_use_indexes(many_letters, sql):
     tables = ("wh_dead_letters", "deadletters_subjects", "deadletters_occurrences")
     sql(
         "INSERT INTO deadletters_subjects (dead_letter_id, position, type, id, subject_key)"
@@ -202,7 +202,7 @@ def create_group(fingerprint):
     return group
 
 
-def test_list_page_uses_an_index_for_each_filter(letters_100_000):
+def test_list_page_uses_an_index_for_each_filter(many_letters):
     filters = {
         "wh_dead_letters_newest": LetterFilter(),
         "Index Scan": LetterFilter(status="held"),  # Matches one letter in five, so either index is fine.

@@ -6,12 +6,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import pytest
 
+from deadletters.standalone.__main__ import main
 from tests.support.launcher import Starter, get_free_port
 
 
@@ -54,3 +55,26 @@ def start(shared_tmp: Path) -> Iterator[Starter]:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.communicate()
+
+
+@pytest.fixture
+def refuse(shared_tmp: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
+    """Return a function that runs a `deadletters` command in this process, expects it to fail, and returns the error.
+
+    Use `start` for an error in the Django settings, because this process has already loaded them.
+    """
+    defaults = {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data"), "DEADLETTERS_PORT": str(get_free_port())}
+
+    def refuse(command: str, **environment: str) -> str:
+        with monkeypatch.context() as patch:
+            patch.setattr(signal, "signal", lambda *_: None)
+            patch.setattr(os, "execv", lambda *_: pytest.fail("The command has started."))
+            for name, value in (defaults | environment).items():
+                patch.setenv(name, value)
+            try:
+                assert main([command]) == 1
+            except SystemExit as error:
+                return f"{error.code}\n"  # Python prints the message, and exits with 1.
+        return capsys.readouterr().err
+
+    return refuse

@@ -11,6 +11,7 @@ import sys
 import urllib.error
 import urllib.parse
 import urllib.request
+from collections.abc import Callable
 from http.cookiejar import CookieJar
 from pathlib import Path
 
@@ -31,6 +32,8 @@ def work(message):
     time.sleep(20)  # Longer than the grace period of the other processes.
     Path("finished").touch()
 """
+UNREACHABLE_SERVERS = {"DATABASE_URL": "postgresql://127.0.0.1:1/name", "CELERY_BROKER_URL": "redis://127.0.0.1:1"}
+"""These save starting the embedded servers, for a test that needs neither."""
 PRINT_URLS = (
     "import json, os; e = os.environ; print(json.dumps([e['DATABASE_URL'], e['CELERY_BROKER_URL']]), flush=True)"
 )
@@ -57,7 +60,7 @@ def read_password(data: Path) -> str:
 
 @pytest.mark.slow
 def test_services_returns_exit_code(start: Starter) -> None:
-    process = start("services", "--", "sh", "-c", "exit 7")
+    process = start("services", "--", "sh", "-c", "exit 7", **UNREACHABLE_SERVERS)
 
     assert read_output(process) == ""
     assert process.returncode == 7
@@ -65,7 +68,17 @@ def test_services_returns_exit_code(start: Starter) -> None:
 
 @pytest.mark.slow
 def test_services_passes_arguments_unchanged(start: Starter) -> None:
-    process = start("services", "--", sys.executable, "-c", "import sys; print(sys.argv[1:])", "-x", "--", "a b")
+    process = start(
+        "services",
+        "--",
+        sys.executable,
+        "-c",
+        "import sys; print(sys.argv[1:])",
+        "-x",
+        "--",
+        "a b",
+        **UNREACHABLE_SERVERS,
+    )
 
     assert read_output(process) == "['-x', '--', 'a b']\n"
 
@@ -82,14 +95,21 @@ def test_durable_option_controls_fsync(start: Starter, options: list[str], fsync
 @pytest.mark.slow
 def test_services_does_not_set_settings_module(start: Starter, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
-    process = start("services", "--", sys.executable, "-c", "import os; print(os.getenv('DJANGO_SETTINGS_MODULE'))")
+    process = start(
+        "services",
+        "--",
+        sys.executable,
+        "-c",
+        "import os; print(os.getenv('DJANGO_SETTINGS_MODULE'))",
+        **UNREACHABLE_SERVERS,
+    )
 
     assert read_output(process) == "None\n"
 
 
 @pytest.mark.slow
 def test_services_reports_unknown_command(start: Starter) -> None:
-    process = start("services", "--", "no-such-command")
+    process = start("services", "--", "no-such-command", **UNREACHABLE_SERVERS)
 
     assert "no-such-command" in read_output(process)
     assert process.returncode == 1
@@ -162,9 +182,6 @@ def test_run_reports_port_in_use(start: Starter) -> None:
         ("DEADLETTERS_BIND", "everywhere"),
         ("DEADLETTERS_POSTGRES_VERSION", "9"),
         ("DEADLETTERS_THIRD_PARTY_SERVERS", "maybe"),
-        ("DEADLETTERS_LOG_LEVEL", "loud"),
-        ("DEADLETTERS_SETTINGS", "mising"),
-        ("DEADLETTERS_ALERT_URL", "nosuch://service"),
         ("DATABASE_URL", "mysql://h/d"),
         ("DATABASE_URL", "postgresql://[h/d"),
         ("CELERY_BROKER_URL", "ftp://h"),
@@ -172,14 +189,27 @@ def test_run_reports_port_in_use(start: Starter) -> None:
         ("DEADLETTERS_DATA_DIR", "/dev/null/data"),
     ],
 )
+def test_run_names_invalid_variable(refuse: Callable[..., str], name: str, value: str) -> None:
+    (line,) = refuse("run", **{name: value}).splitlines()
+
+    assert line.startswith((f"{name}: ", "/dev/null/data cannot be used: "))
+
+
 @pytest.mark.slow
-def test_run_names_invalid_variable(start: Starter, name: str, value: str) -> None:
-    process = start("run", **{name: value})
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("DEADLETTERS_LOG_LEVEL", "loud"),
+        ("DEADLETTERS_SETTINGS", "mising"),
+        ("DEADLETTERS_ALERT_URL", "nosuch://service"),
+    ],
+)
+def test_run_names_invalid_variable_of_the_settings(start: Starter, name: str, value: str) -> None:
+    process = start("run", **UNREACHABLE_SERVERS, **{name: value})
 
-    output = read_output(process)
+    (line,) = read_output(process).splitlines()
 
-    assert output.count("\n") == 1
-    assert output.startswith((f"{name}: ", "/dev/null/data cannot be used: "))
+    assert line.startswith(f"{name}: ")
     assert process.returncode == 1
 
 
@@ -187,8 +217,7 @@ def test_run_names_invalid_variable(start: Starter, name: str, value: str) -> No
 @pytest.mark.parametrize("template", ["{}", "slak://{}", "json://[{}", "slack://{}"])
 def test_migrate_names_an_invalid_alert_url_without_quoting_it(start: Starter, template: str) -> None:
     secret = os.urandom(8).hex()
-    servers = {"DATABASE_URL": "postgresql://127.0.0.1:1/name", "CELERY_BROKER_URL": "redis://127.0.0.1:1"}
-    process = start("migrate", DEADLETTERS_ALERT_URL=template.format(secret), **servers)
+    process = start("migrate", DEADLETTERS_ALERT_URL=template.format(secret), **UNREACHABLE_SERVERS)
 
     (line,) = read_output(process).splitlines()
 

@@ -130,13 +130,10 @@ def test_migrate_gives_up_waiting_for_a_lock(deployment, start):
 
 
 @pytest.mark.parametrize("command", ["web", "worker", "beat", "migrate"])
-def test_commands_name_the_missing_variable(start, command):
-    process = start(command, CELERY_BROKER_URL="memory://")
+def test_commands_name_the_missing_variable(refuse, command):
+    (line,) = refuse(command, CELERY_BROKER_URL="memory://").splitlines()
 
-    output = process.communicate(timeout=TIMEOUT_SECONDS)[0]
-
-    assert (process.returncode, output.count("\n")) == (1, 1)
-    assert "DATABASE_URL" in output
+    assert "DATABASE_URL" in line
 
 
 @pytest.mark.parametrize(

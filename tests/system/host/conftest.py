@@ -43,6 +43,26 @@ def host(tmp_path: Path, migrated_database: str) -> Iterator[HostProject]:
 @pytest.fixture
 def old_host(new_host):
     """A project with this version's code, and the database and settings of version 0.1.0."""
-    load_dump(new_host.database, Path(__file__).with_name("0.1.0.sql").read_text())
-    new_host.append("mysite/settings.py", OLD_SETTINGS)
+    _load_old_version(new_host)
     return new_host
+
+
+@pytest.fixture(scope="session")
+def upgraded_database(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with create_host_project(tmp_path_factory.mktemp("upgraded")) as host:
+        _load_old_version(host)
+        host.manage("migrate")
+        yield host.database
+
+
+@pytest.fixture
+def upgraded_host(tmp_path: Path, upgraded_database: str) -> Iterator[HostProject]:
+    """The project of `old_host`, after `migrate`."""
+    with create_host_project(tmp_path, template=upgraded_database) as host:
+        host.append("mysite/settings.py", OLD_SETTINGS)
+        yield host
+
+
+def _load_old_version(host: HostProject) -> None:
+    load_dump(host.database, Path(__file__).with_name("0.1.0.sql").read_text())
+    host.append("mysite/settings.py", OLD_SETTINGS)

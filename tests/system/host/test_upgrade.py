@@ -38,9 +38,8 @@ def read_contents(host):
     return [sorted(host.query(statement), key=str) for statement in CONTENTS]
 
 
-def upgrade_and_recover(host, source):
+def recover_letter(host, source):
     """Recover the only letter of a source, and return a function that reads its status."""
-    host.manage("migrate")
     ((letter_id,),) = host.query("SELECT dead_letter_id FROM wh_dead_letters WHERE source_table = %s", [source])
     host.manage("dead_letters", "recover", str(letter_id))
     host.manage("queues", "drain", "outbox", "--until-empty")
@@ -106,8 +105,8 @@ def test_upgrade_gives_the_schema_of_a_new_database_and_letters_can_be_recovered
 
 
 @pytest.mark.essential
-def test_celery_task_of_the_baseline_is_recovered_by_a_worker(old_host):
-    old_host.append(
+def test_celery_task_of_the_baseline_is_recovered_by_a_worker(upgraded_host):
+    upgraded_host.append(
         "shop/tasks.py",
         """
         from celery import shared_task
@@ -117,19 +116,19 @@ def test_celery_task_of_the_baseline_is_recovered_by_a_worker(old_host):
             assert order == 20
         """,
     )
-    read_status = upgrade_and_recover(old_host, "celery")
+    read_status = recover_letter(upgraded_host, "celery")
 
-    old_host.start("celery", "-A", "mysite", "worker", "--queues=celery", "--pool=solo")
+    upgraded_host.start("celery", "-A", "mysite", "worker", "--queues=celery", "--pool=solo")
 
     eventually(lambda: read_status() == RecoveryStatus.RECOVERED, "the task is recovered")
 
 
 @pytest.mark.essential
-def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(old_host):
-    old_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.api.urls"))]')
-    read_status = upgrade_and_recover(old_host, "billing")
+def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(upgraded_host):
+    upgraded_host.append("mysite/urls.py", 'urlpatterns += [path("api/", include("deadletters.api.urls"))]')
+    read_status = recover_letter(upgraded_host, "billing")
 
-    old_host.evaluate("""
+    upgraded_host.evaluate("""
         from tests.support.protocol import RemoteWorker, acknowledgement, receipt
 
         worker = RemoteWorker("billing")
@@ -140,15 +139,15 @@ def test_remote_letter_of_the_baseline_is_claimed_and_confirmed(old_host):
     assert read_status() == RecoveryStatus.RECOVERED
 
 
-def test_rabbitmq_letter_of_the_baseline_is_redelivered(old_host, rabbitmq_url):
+def test_rabbitmq_letter_of_the_baseline_is_redelivered(upgraded_host, rabbitmq_url):
     options = {"url": rabbitmq_url, "queues": ["upgrade.dlq"]}
     connector = {"BACKEND": "deadletters.connectors.rabbitmq.RabbitMQConnector", "OPTIONS": options}
-    old_host.append("mysite/settings.py", f"DEADLETTERS['CONNECTORS']['rabbitmq'] = {connector!r}")
+    upgraded_host.append("mysite/settings.py", f"DEADLETTERS['CONNECTORS']['rabbitmq'] = {connector!r}")
     with Connection(rabbitmq_url) as broker:
         queue = Queue("upgrade.work", channel=broker.default_channel)
         queue.declare()
 
-        read_status = upgrade_and_recover(old_host, "rabbitmq")
+        read_status = recover_letter(upgraded_host, "rabbitmq")
 
         assert (queue.get(no_ack=True).payload, read_status()) == ({"order": 40}, RecoveryStatus.REDELIVERED)
 

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deadletters.common.failures.failure import attribution
+from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.common.text import escape_controls
 from deadletters.errors.fingerprints import MAX_TITLE_LENGTH, compute_fingerprint
 from deadletters.errors.normalize import MAX_PATTERN_LENGTH
@@ -105,7 +106,7 @@ def test_only_ends_of_huge_text_are_parsed(unit: str) -> None:
         text = format_error("ValueError: no", HANDLER_FRAME)
         return f"{text[:-14]}{unit * (length // len(unit))}{text[-14:]}"
 
-    assert get_hash(huge(6_000_000)) == get_hash(huge(7_000_000))
+    assert get_hash(huge(6 * MAX_TEXT_LENGTH)) == get_hash(huge(7 * MAX_TEXT_LENGTH))
 
 
 LINES = [
