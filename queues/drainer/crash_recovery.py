@@ -56,7 +56,7 @@ def recover_journal(directory: Path) -> None:
     state_counts = Counter(state for entry in entries for state in entry.states.values())
     for entry in entries:
         lease = entry.lease
-        if is_from_earlier_boot(directory) and _may_have_lost_a_start(entry):
+        if is_from_earlier_boot(directory) and _may_have_started_unrecorded(entry):
             continue  # Its lease has to expire.
         if not entry.states:
             lease.release_all()
@@ -90,7 +90,7 @@ def release_unknown_claims(directory: Path, known: Collection[Lease]) -> None:
             (directory / str(entry.lease.token)).unlink()
 
 
-def _may_have_lost_a_start(entry: JournalEntry) -> bool:
+def _may_have_started_unrecorded(entry: JournalEntry) -> bool:
     """Return True if a message that looks unstarted, in a journal from before a restart of the host, may have run."""
     rows = entry.lease.get_messages(entry.states)
     starts = {entry.states[row.message_id] for row in rows if row.was_started}

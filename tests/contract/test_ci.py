@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from deadletters.conf import MAX_SECTION_TIMEOUT_SECONDS, conf
+from queues.conf import conf as queues_conf
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.programs import require_program
 
 ROOT = Path(__file__).parents[2]
@@ -66,6 +69,15 @@ def test_missing_program_fails_only_in_ci_and_names_its_package(monkeypatch, ci,
         require_program("no-such-program", package="some-package")
 
     assert raised.type is outcome.Exception
+
+
+@pytest.mark.parametrize("replaces_settings", [False, True])
+def test_time_budgets_in_the_settings_are_lifted(settings, replaces_settings):
+    if replaces_settings:
+        settings.DEADLETTERS, settings.QUEUES = {}, {}
+
+    assert conf().section_timeout_seconds == MAX_SECTION_TIMEOUT_SECONDS
+    assert conf().page_timeout_seconds == queues_conf().drain_seconds == AMPLE_SECONDS
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ Other processes keep their budgets and resume their work, so tests wait for them
 from dataclasses import dataclass
 
 import pytest
+from django.conf import settings
 
 from deadletters import conf as dashboard_settings
 from queues import conf as queue_settings
@@ -17,6 +18,7 @@ AMPLE_SECONDS = 600
 _BUDGETS = (
     "deadletters.admin.policy_terms.COUNT_SECONDS",
     "deadletters.connectors.celery.running.LOST_TASKS_SECONDS",
+    "deadletters.connectors.rabbitmq.connector.CONSUMER_CHECK_SECONDS",
     "deadletters.connectors.remote.batches.TIMEOUT_SECONDS",
     "deadletters.erasure.services.REQUEST_SECONDS",
     "deadletters.groups.queries.message_types.SEARCH_SECONDS",
@@ -61,6 +63,10 @@ class _QueueSettings(queue_settings.QueueSettings):
 def lift_budgets(patch: pytest.MonkeyPatch) -> None:
     for name in _BUDGETS:
         patch.setattr(name, AMPLE_SECONDS)
+    # The stand-alone product's settings spell out these three defaults.
+    patch.delitem(settings.DEADLETTERS, "SECTION_TIMEOUT_SECONDS")
+    patch.delitem(settings.DEADLETTERS, "PAGE_TIMEOUT_SECONDS")
+    patch.delitem(settings.QUEUES, "DRAIN_SECONDS")
     patch.setattr(dashboard_settings, "Conf", _DashboardSettings)
     patch.setattr(queue_settings, "QueueSettings", _QueueSettings)
     dashboard_settings.conf.cache_clear()

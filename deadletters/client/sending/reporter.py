@@ -200,7 +200,7 @@ class Reporter(threading.Thread):
         try:
             has_sent_all = self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2)
         except DashboardError:
-            # These need no spool, and a busy dashboard takes them. If they fail too, they are not the cause.
+            # Running tasks need no spool, and a busy dashboard takes them. The first error is the one to report.
             with suppress(DashboardError):
                 self.send_running(counts_failure=False)
             raise

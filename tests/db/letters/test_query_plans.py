@@ -128,7 +128,7 @@ LETTERS = """
            %s - n * interval '1 s', status, CASE status WHEN 3 THEN %s END,
            CASE status WHEN 2 THEN 2 WHEN 4 THEN 3 ELSE 0 END,
            CASE WHEN n %% 3 = 0 THEN %s - n * interval '1 s' WHEN n %% 3 = 1 THEN %s + interval '1 day' END,
-           lpad(to_hex(n %% 1000), 16, '0'), 2
+           lpad(to_hex(n %% 50), 16, '0'), 2
       FROM generate_series(1, 20000) n, LATERAL (SELECT ((ARRAY[0, 1, 2, 3, 4])[n %% 5 + 1]) AS status) s
 """
 
@@ -208,7 +208,7 @@ def test_list_page_uses_an_index_for_each_filter(many_letters):
         "Index Scan": LetterFilter(status="held"),  # Matches one letter in five, so either index is fine.
         "wh_dead_letters_by_reason": LetterFilter(reason="validation_error"),
         "wh_dead_letters_by_type": LetterFilter(type="type.7"),
-        "wh_dead_letters_by_group": LetterFilter(group=str(create_group("00000000000003e7").pk)),
+        "wh_dead_letters_by_group": LetterFilter(group=str(create_group("0000000000000031").pk)),
     }
     for index, letter_filter in filters.items():
         (matching,) = listing.get_querysets(letter_filter, NOON)

@@ -43,7 +43,7 @@ def deploy(request: Any, transactional_db: None, tmp_path: Path, settings: Any) 
     def start(setup: Setup, *, captures: bool = True, source: str = "shop", **options: Any) -> Deployment:
         """`source` is used only over HTTP. `options` are those of `Deployment`."""
         if not settings.CELERY_BROKER_URL.startswith("redis+socket://"):
-            pytest.skip("These tests need the embedded Valkey")
+            skip_or_fail("These tests need the embedded Valkey")
         if setup.version == "oldest" and not (OLDEST_CELERY / "celery").exists():
             skip_or_fail("The oldest Celery is not installed; run `make celery-oldest`")
         directory = tmp_path / (source if captures else "uncaptured")

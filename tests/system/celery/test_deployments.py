@@ -14,6 +14,7 @@ from deadletters.models import DeadLetter, RecoveryStatus, SourceWorker
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
 from tests.support.factories import create_user
+from tests.support.programs import skip_or_fail
 from tests.support.workers import ROOT, eventually
 from tests.system.celery.setups import Setup
 
@@ -144,7 +145,7 @@ def test_worker_of_0_1_0_keeps_recovering_and_its_letters_are_checked_later(depl
     archive, old = tmp_path / "old.zip", tmp_path / "old"
     paths = [f"deadletters/{name}" for name in ("__init__.py", "client", "common")]
     if subprocess.run(["git", "archive", "-o", archive, VERSION_0_1_0, *paths], cwd=ROOT, check=False).returncode:
-        pytest.skip("This test needs the Git history")
+        skip_or_fail("This test needs the Git history")
     with ZipFile(archive) as files:
         files.extractall(old)
     deployment = deploy(HTTP, variables={"PYTHONPATH": f"{old}:{ROOT}", "OLD_CLIENT": "1"})

@@ -58,14 +58,16 @@ def start(shared_tmp: Path) -> Iterator[Starter]:
 
 
 @pytest.fixture
-def refuse(shared_tmp: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
+def run_failing(
+    shared_tmp: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> Callable[..., str]:
     """Return a function that runs a `deadletters` command in this process, expects it to fail, and returns the error.
 
     Use `start` for an error in the Django settings, because this process has already loaded them.
     """
     defaults = {"DEADLETTERS_DATA_DIR": str(shared_tmp / "data"), "DEADLETTERS_PORT": str(get_free_port())}
 
-    def refuse(command: str, **environment: str) -> str:
+    def run_failing(command: str, **environment: str) -> str:
         with monkeypatch.context() as patch:
             patch.setattr(signal, "signal", lambda *_: None)
             patch.setattr(os, "execv", lambda *_: pytest.fail("The command has started."))
@@ -77,4 +79,4 @@ def refuse(shared_tmp: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
                 return f"{error.code}\n"  # Python prints the message, and exits with 1.
         return capsys.readouterr().err
 
-    return refuse
+    return run_failing

@@ -185,12 +185,12 @@ def test_run_reports_port_in_use(start: Starter) -> None:
         ("DATABASE_URL", "mysql://h/d"),
         ("DATABASE_URL", "postgresql://[h/d"),
         ("CELERY_BROKER_URL", "ftp://h"),
-        ("CELERY_BROKER_URL", "redis://h:port"),
+        pytest.param("CELERY_BROKER_URL", "redis://h:port", marks=pytest.mark.slow),  # Found after migrating.
         ("DEADLETTERS_DATA_DIR", "/dev/null/data"),
     ],
 )
-def test_run_names_invalid_variable(refuse: Callable[..., str], name: str, value: str) -> None:
-    (line,) = refuse("run", **{name: value}).splitlines()
+def test_run_names_invalid_variable(run_failing: Callable[..., str], name: str, value: str) -> None:
+    (line,) = run_failing("run", **{name: value}).splitlines()
 
     assert line.startswith((f"{name}: ", "/dev/null/data cannot be used: "))
 

@@ -130,8 +130,8 @@ def test_migrate_gives_up_waiting_for_a_lock(deployment, start):
 
 
 @pytest.mark.parametrize("command", ["web", "worker", "beat", "migrate"])
-def test_commands_name_the_missing_variable(refuse, command):
-    (line,) = refuse(command, CELERY_BROKER_URL="memory://").splitlines()
+def test_commands_name_the_missing_variable(run_failing, command):
+    (line,) = run_failing(command, CELERY_BROKER_URL="memory://").splitlines()
 
     assert "DATABASE_URL" in line
 

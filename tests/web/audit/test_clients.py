@@ -96,6 +96,7 @@ def test_address_does_not_leak_to_another_thread_or_past_an_error():
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("role", ["Viewers", "Operators", "Leads"])
+@pytest.mark.essential
 def test_only_auditors_see_accounts_and_the_clients_of_others(signed_in, role):
     api = APIClient(role)
     for code in ACTIONS:

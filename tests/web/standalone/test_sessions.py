@@ -121,6 +121,7 @@ def test_user_with_a_second_factor_can_be_deleted(admin_client, operator):
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 def test_required_factor_closes_every_route_until_it_is_set_up(admin_client, admin_user, settings):
     admin_user.set_password(PASSWORD)
     admin_user.save()

@@ -181,7 +181,8 @@ def test_only_batch_commit_shares_transactions(configure, batch_commit, transact
     assert len(seen) == transactions
 
 
-def test_failure_in_a_commit_batch_rolls_back_only_its_own_writes_and_callbacks(effects):
+def test_failure_in_a_commit_batch_rolls_back_only_its_own_writes_and_callbacks(effects, configure):
+    configure(COMMIT_BATCH_MS=60_000)
     callbacks = []
 
     @handles("test.N", batch_commit=True)
