@@ -115,6 +115,8 @@ def test_generated_requests_get_documented_responses(db, settings):
         path = operation.path.format(**existing).removeprefix("/")
         if "{source}" in operation.path and isinstance(case.body, dict):  # The schema omits "exactly one body".
             case.body = {"payload": 1, **case.body, "body": None, "body_base64": None}
+        if isinstance(case.body, dict) and "task_counts" in case.body:  # It also omits that counts need a sequence.
+            case.body = {"counts_sequence": 1, **case.body}
         if path.startswith("worker/"):
             response = worker.post(path.split("/")[1], json.dumps(case.body, default=lambda _unset: {}))
             assert response.status_code == 200 or mode is schemathesis.GenerationMode.NEGATIVE, response.text
