@@ -124,7 +124,8 @@ def test_huge_text_column_keeps_pages_small(column):
     ],
     ids=lambda fields: f"{next(iter(fields))} {len(str(fields)):,}",
 )  # fmt: skip
-def test_huge_structure_keeps_pages_small(fields):
+def test_huge_structure_keeps_pages_small(fields, monkeypatch):
+    monkeypatch.setattr("queues.masking.documents.MAX_VALUES", 10_000)  # Still ten times the lines that a page shows.
     letter = create_letter(**fields)
 
     views = render_all_views(letter)

@@ -158,7 +158,9 @@ def run_command(*arguments: Any) -> str:
 @pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.django_db
-def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplog):
+def test_planted_secrets_appear_nowhere_without_reveal(handlers, settings, caplog, monkeypatch):
+    # Each page masks the large bodies up to this limit, which is slow at its real value.
+    monkeypatch.setattr("queues.masking.documents.MAX_VALUES", 2_000)
     caplog.set_level(logging.DEBUG)
     with receive_webhooks() as (channel, alerts):
         connector = configure_memory_connector(
