@@ -5,8 +5,8 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter
 from queues import handles, send
-from queues.testing import drain
 from tests.support.browser import sign_in
+from tests.support.draining import drain
 from tests.support.queued import block_stream
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("operator")]

@@ -81,7 +81,7 @@ def main() -> None:
     django.setup()
     from deadletters.connectors.importing.importer import run_import
     from deadletters.connectors.registry import get_connector
-    from queues.testing import drain
+    from tests.support.draining import drain
 
     if options["step"] in IMPORT_STEPS:
         run_import(get_connector("source"))

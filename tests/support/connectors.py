@@ -18,8 +18,8 @@ from deadletters.filters.selection import Matching
 from deadletters.letters import services
 from deadletters.models import DeadLetter, SourceWorker
 from deadletters.recovery.dispatcher import dispatch_runs
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.runs import SINGLE_BATCH, start_run
 
 WEBHOOK_CONFIG = {

@@ -25,9 +25,9 @@ from queues.core.payloads import PayloadLimits
 from queues.core.sources import SOURCES
 from queues.perspectives import subscribe
 from queues.receiving import store_batch
-from queues.testing import drain
 from queues.transports.incoming import IncomingMessage
 from tests.support.connectors import MemoryConnector, build_message
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.protocol import RemoteWorker, failure
 

@@ -22,9 +22,9 @@ from queues.core.messages import stream_uuid
 from queues.core.payloads import decode_payload
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.perspectives import subscribe
-from queues.testing import drain
 from queues.transports.base import OutgoingMessage
 from queues.transports.inbox import InboxTransport
+from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.html import HTMX
 

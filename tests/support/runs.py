@@ -13,8 +13,8 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import runs
 from queues.core.registry import handles
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.rows import send_numbers
 
 ALL_LETTERS = Matching(filters=LetterFilter(type="test.N"))

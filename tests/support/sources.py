@@ -18,10 +18,10 @@ from queues.drainer import DrainReport
 from queues.models import DeliveryLogEntry
 from queues.perspectives import subscribe
 from queues.store import claims
-from queues.testing import drain
 from queues.transports.base import OutgoingMessage
 from queues.transports.inbox import InboxTransport
 from tests.support.claims import claim_messages
+from tests.support.draining import drain
 from tests.support.rows import PRIMARY_KEYS
 
 TYPE = "test.Work"

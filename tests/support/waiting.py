@@ -12,8 +12,8 @@ from deadletters.recovery.plan import Plan
 from queues.core.outcomes import Cause
 from queues.core.sources import INBOX, SOURCES
 from queues.store.controls import database_now
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.scheduling import scan
 
 WAITING_PLAN = Plan(wait_seconds=24 * 3600)

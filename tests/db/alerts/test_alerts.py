@@ -35,9 +35,9 @@ from deadletters.models import (
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.recovery import builds
 from queues.models import OutboxMessage, ServiceInstance
-from queues.testing import drain
 from tests.support.admin_rows import admin_url
 from tests.support.connectors import WEBHOOK_CONFIG, build_message, create_worker
+from tests.support.draining import drain
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.notifications import receive_mail, receive_webhooks
 

@@ -31,9 +31,9 @@ from deadletters.tasks import cleanup
 from queues import Subject, handles, on_dead_letter, send
 from queues.core.exceptions import InvalidSetting
 from queues.hooks import subscribe
-from queues.testing import drain
 from tests.support import shell
 from tests.support.connectors import MemoryConnector, build_message, configure_memory_connector, recover_and_drain
+from tests.support.draining import drain
 
 
 def get_subjects(letter):

@@ -28,9 +28,9 @@ from queues.core.exceptions import PublishUnconfirmed
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 from queues.models import Destination, OutboxMessage
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import WEBHOOK_CONFIG, MemoryConnector, build_message, recover_and_drain
+from tests.support.draining import drain
 from tests.support.runs import SINGLE_BATCH, OrderHandler, dead_letter_messages, item_counts, reason_counts, start_run
 
 OPEN, HELD, RECOVERED = RecoveryStatus.PENDING, RecoveryStatus.HELD, RecoveryStatus.RECOVERED

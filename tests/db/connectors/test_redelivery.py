@@ -25,9 +25,9 @@ from deadletters.recovery.services import prepare
 from queues import Terminal, publish
 from queues.core.exceptions import NotReady
 from queues.models import OutboxMessage, SourcePause
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
+from tests.support.draining import drain
 from tests.support.runs import ALL_LETTERS, item_counts, reason_counts, start_run
 
 CANARY = Plan(canary=1, ramp=0)

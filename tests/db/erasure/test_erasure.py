@@ -59,12 +59,12 @@ from queues.models import (
     StoredEvent,
     Stream,
 )
-from queues.testing import drain
 from tests.support import shell
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.catalogue import find_in_database
 from tests.support.connectors import build_message, configure_memory_connector, create_worker
+from tests.support.draining import drain
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_concurrently, run_in_lock_order

@@ -24,7 +24,7 @@ from deadletters.models import (
 )
 from queues import NewMessage, Subject, Terminal, attributed, handles, send, send_many
 from queues.conf import UNVERSIONED
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 from tests.support.rows import move_with_sql

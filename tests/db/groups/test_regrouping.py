@@ -23,8 +23,8 @@ from deadletters.policies.decisions import decide
 from deadletters.recovery.queries.runs import list_group_runs
 from queues import attributed, handles, send
 from queues.masking.text import MASK
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_concurrently

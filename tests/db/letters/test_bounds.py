@@ -15,8 +15,8 @@ from queues import InvalidMessage, NewMessage, Subject, Terminal, attribute, det
 from queues.conf import conf
 from queues.core.payloads import PLACEHOLDER_KEY
 from queues.models import DeliveryLogEntry, InboxMessage
-from queues.testing import drain
 from tests.support import roundtrip
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.html import HTMX
 from tests.support.roundtrip import (

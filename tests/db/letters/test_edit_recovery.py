@@ -12,7 +12,7 @@ from deadletters.letters.queries.detail import get_letter
 from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from queues import Terminal, deduplication, handles, send
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.editing import edit, restore, set_raw
 from tests.support.factories import create_letter
 

@@ -31,7 +31,7 @@ from deadletters.recovery.plan import Plan
 from deadletters.reports.subject_detail import count_by_status
 from queues import Terminal, handles, send
 from queues.models import Stream
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_letter, create_user
 from tests.support.locking import run_concurrently, run_in_lock_order
 

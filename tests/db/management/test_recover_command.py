@@ -17,8 +17,8 @@ from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.progress import STATE_LABELS
 from queues import Terminal, handles, send
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.factories import create_letter, create_user
 from tests.support.shell import parse_json_lines, run
 

@@ -14,8 +14,8 @@ from queues.core.exceptions import LeaseLost
 from queues.core.sources import Queue
 from queues.models import InboxMessage, Stream
 from queues.store import controls
-from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.draining import drain
 from tests.support.locking import run_concurrently, wait_for_lock_waiter
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -12,7 +12,7 @@ from deadletters.operations import services
 from queues import Delay, handles, send, wakeups
 from queues.core.sources import STOPPED_UNTIL
 from queues.store.controls import RunNowResult, StopResult
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently
 from tests.support.rows import PRIMARY_KEYS, SOURCES, insert_row

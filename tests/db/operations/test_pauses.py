@@ -12,7 +12,7 @@ from deadletters.models import OperatorAction
 from deadletters.operations import pauses, services
 from queues import handles, send, wakeups
 from queues.models import Destination, SourcePause, Stream
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.locking import run_concurrently
 

@@ -14,7 +14,7 @@ from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.models import CounterDelta, CounterTotal, InboxMessage
 from queues.perspectives import subscribe
 from queues.store.counters import Counters, get_counters, roll_up
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
 from tests.support.rows import move_with_sql

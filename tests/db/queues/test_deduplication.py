@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter
 from queues import Terminal, deduplication, handles, send
 from queues.models import SeenMessage
 from queues.tasks import cleanup
-from queues.testing import drain
+from tests.support.draining import drain
 
 pytestmark = pytest.mark.django_db
 

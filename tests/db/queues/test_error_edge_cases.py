@@ -15,8 +15,8 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, FailureGroup, Occurrence
 from queues import InvalidMessage, Subject, Terminal, attribute, detail, send
 from queues.models import DeliveryLogEntry, InboxMessage
-from queues.testing import drain
 from tests.support import roundtrip
+from tests.support.draining import drain
 from tests.support.edge_cases import (
     MAX_FAILURE_BYTES,
     long_texts,

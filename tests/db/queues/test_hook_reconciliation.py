@@ -11,7 +11,7 @@ from deadletters.models import DeadLetter
 from queues import Subject, attributed, handles, on_dead_letter, send
 from queues.hooks import subscribe
 from queues.models import InboxMessage
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.rows import move_with_sql
 
 pytestmark = pytest.mark.django_db

@@ -14,8 +14,8 @@ from queues.hooks import subscribe
 from queues.models import DeadLetterSubscription, InboxMessage
 from queues.perspectives import subscribe as subscribe_perspectives
 from queues.receiving import store_batch
-from queues.testing import drain
 from queues.transports.incoming import IncomingMessage
+from tests.support.draining import drain
 from tests.support.rows import move_with_sql
 
 TYPE = "test.Pay"

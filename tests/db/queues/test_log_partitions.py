@@ -10,7 +10,7 @@ from django.core.management import call_command
 from queues import handles, send, tasks
 from queues.models import DeliveryLogEntry
 from queues.store import partitions
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.locking import open_connection, run_concurrently, wait_for_lock_waiter
 
 PARTITIONS_SQL = """

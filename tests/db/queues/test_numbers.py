@@ -11,8 +11,8 @@ from queues.conf import conf
 from queues.core.payloads import decode_payload
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.models import InboxMessage
-from queues.testing import drain
 from tests.support import roundtrip
+from tests.support.draining import drain
 from tests.support.editing import edit
 from tests.support.factories import create_user
 from tests.support.json_values import is_identical

@@ -10,8 +10,8 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from queues import InvalidMessage, Subject, attributed, detail, publish, send
 from queues.core.payloads import PLACEHOLDER_KEY
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
-from queues.testing import drain
 from tests.support import roundtrip
+from tests.support.draining import drain
 from tests.support.edge_cases import (
     LARGE_IDS_JSON,
 )

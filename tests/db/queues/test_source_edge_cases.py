@@ -15,7 +15,7 @@ from queues.core.payloads import PLACEHOLDER_KEY
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.models import DeliveryLogEntry, OutboxMessage, PerspectiveEvent
 from queues.perspectives import subscribe
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.edge_cases import (
     LARGE_IDS_JSON,
     MAX_FAILURE_BYTES,

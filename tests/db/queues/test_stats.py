@@ -18,8 +18,8 @@ from queues.models import CounterDelta, Destination, SourcePause, Stream
 from queues.perspectives import subscribe
 from queues.stats import StateCounts
 from queues.store import claims
-from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.draining import drain
 
 pytestmark = pytest.mark.django_db
 

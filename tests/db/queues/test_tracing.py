@@ -9,7 +9,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from deadletters.letters import services
 from deadletters.models import DeadLetter
 from queues import Terminal, append_event, handles, publish, send
-from queues.testing import drain
+from tests.support.draining import drain
 
 pytestmark = pytest.mark.django_db
 

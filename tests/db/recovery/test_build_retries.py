@@ -19,8 +19,8 @@ from deadletters.recovery import builds
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal, handles, heartbeat
 from queues.models import InboxMessage
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.rows import send_numbers
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -43,9 +43,9 @@ from queues.core.outcomes import Cause
 from queues.core.sources import PERSPECTIVES
 from queues.models import InboxMessage
 from queues.schedule import create_database_entries
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
+from tests.support.draining import drain
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
 from tests.support.rows import move_with_sql
 from tests.support.runs import ALL_LETTERS, OrderHandler, dead_letter_messages, drain_inbox, item_counts, start_run

@@ -16,8 +16,8 @@ from queues import Delay, Terminal, append_event, handles, projects
 from queues.core.dead_letters import ALREADY_APPLIED
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.rows import move_with_sql
 from tests.support.runs import (
     dead_letter_messages,

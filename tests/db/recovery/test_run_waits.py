@@ -19,9 +19,9 @@ from deadletters.recovery.waits import get_wait
 from deadletters.web.recovery.forms import PRESETS
 from queues import Delay
 from queues.models import InboxMessage, SourcePause
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
+from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.runs import (
     ALL_LETTERS,

@@ -26,8 +26,8 @@ from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries.next_retry import get_next_retry
 from queues.core.registry import handles
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.rows import insert_row
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 

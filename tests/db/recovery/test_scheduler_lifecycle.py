@@ -11,8 +11,8 @@ from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, Recover
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Terminal
 from queues.core.registry import handles
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.rows import send_numbers
 from tests.support.scheduling import scan
 

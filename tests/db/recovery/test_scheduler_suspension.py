@@ -13,9 +13,9 @@ from deadletters.recovery import scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
 from queues.core.registry import handles
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector
+from tests.support.draining import drain
 from tests.support.html import get_text
 from tests.support.scheduling import create_due_letter, id_set, refreshed, scan, scheduled_letter_ids
 from tests.support.urls import get_url

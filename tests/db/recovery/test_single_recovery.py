@@ -8,7 +8,7 @@ from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import Terminal, handles, send
 from queues.core.outcomes import FailureReason
 from queues.models import DeliveryLogEntry
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
 from tests.support.triage import set_disposition

@@ -10,8 +10,8 @@ from queues import Terminal, handles, publish, send
 from queues.core.sources import INBOX, OUTBOX, Queue
 from queues.models import InboxMessage, OutboxMessage, Stream
 from queues.store import claims
-from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.draining import drain
 from tests.support.triage import set_disposition
 
 pytestmark = pytest.mark.django_db

@@ -16,7 +16,7 @@ from deadletters.standalone.demo.models import CustomerBalance, FailedOrder, Ord
 from deadletters.standalone.demo.orders import SCENARIOS, generate_orders
 from deadletters.standalone.demo.tasks import award_loyalty_points
 from queues import attribution, send
-from queues.testing import drain
+from tests.support.draining import drain
 
 pytestmark = pytest.mark.django_db
 

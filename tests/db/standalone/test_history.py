@@ -24,7 +24,7 @@ from deadletters.standalone.demo.history import (
     create_history,
 )
 from queues.models import InboxMessage
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.html import select
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]

@@ -21,8 +21,8 @@ from deadletters.subjects.rules import load_rules, record_settings
 from queues import Subject, attribute, handles, hooks, on_dead_letter, periodic, send
 from queues.db import fetch_all
 from queues.models import InboxMessage
-from queues.testing import drain
 from tests.support.connectors import build_message, configure_memory_connector
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.grouping import get_letter_group
 from tests.support.locking import run_in_lock_order

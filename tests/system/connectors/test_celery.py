@@ -28,9 +28,9 @@ from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
 from queues import circuits
 from queues.core.outcomes import FailureReason
 from queues.models import OutboxMessage
-from queues.testing import drain
 from queues.wakeups import DRAIN_TASK
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
+from tests.support.draining import drain
 from tests.support.urls import get_url
 from tests.support.workers import ROOT, database_url, eventually
 

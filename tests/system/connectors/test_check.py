@@ -14,9 +14,9 @@ from deadletters.connectors.remote.tokens import issue_token
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
-from queues.testing import drain
 from tests.support.client_wheel import build_client_wheel, create_environment
 from tests.support.connectors import create_worker
+from tests.support.draining import drain
 from tests.support.notifications import receive_webhooks
 from tests.support.workers import TIMEOUT, eventually
 

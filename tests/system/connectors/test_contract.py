@@ -17,10 +17,10 @@ from deadletters.connectors.registry import get_connector
 from deadletters.letters import services
 from deadletters.models import ConnectorState, DeadLetter, Occurrence, RecoveryStatus
 from queues.models import OutboxMessage
-from queues.testing import drain
 from tests.support import shell
 from tests.support.connector_process import IMPORT_STEPS, REDELIVERY_STEPS, run_until_killed
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
+from tests.support.draining import drain
 from tests.support.workers import database_url, eventually, expire_leases
 
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -25,8 +25,8 @@ from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
 from queues.core.outcomes import FailureReason
-from queues.testing import drain
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
+from tests.support.draining import drain
 from tests.support.rabbitmq import FIELDS, Topology, encode_table
 from tests.support.workers import eventually
 from tests.system.connectors import test_celery

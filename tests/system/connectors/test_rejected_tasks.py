@@ -13,8 +13,8 @@ from celery import Celery, current_app
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.registry import get_connector
 from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
-from queues.testing import drain
 from tests.support.connectors import recover_all
+from tests.support.draining import drain
 from tests.support.workers import ROOT, database_url, eventually
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]

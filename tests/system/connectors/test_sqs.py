@@ -10,8 +10,8 @@ from deadletters.connectors import TOKEN_HEADER
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.sqs.connector import NO_ROOM_WARNING
 from deadletters.models import ConnectorState, RecoveryStatus
-from queues.testing import drain
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
+from tests.support.draining import drain
 
 ATTRIBUTES = {
     "type": {"DataType": "String", "StringValue": "shop.Charge"},

@@ -26,10 +26,10 @@ from queues.inbox import build_row
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
 from queues.receiving import receive
 from queues.store.messages import insert_outgoing
-from queues.testing import drain
 from queues.transports.consumers import open_consumer
 from queues.transports.kombu import KombuTransport, close_all
 from tests.support.brokers import build_outgoing, drop_replies
+from tests.support.draining import drain
 from tests.support.workers import eventually
 from tests.system.worker import rabbitmq
 

@@ -15,9 +15,9 @@ from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.models import OutboxMessage
-from queues.testing import drain
 from tests.support.api import WEBHOOK_SECRET
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.launcher import get_free_port
 from tests.support.runs import drain_inbox
 

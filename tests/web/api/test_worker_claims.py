@@ -20,8 +20,8 @@ from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.preview import build_preview
 from queues.db import fetch_all
 from queues.models import OutboxMessage, SourcePause
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
+from tests.support.draining import drain
 from tests.support.factories import create_run
 from tests.support.locking import run_concurrently
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt

@@ -33,12 +33,12 @@ from deadletters.web import overview
 from deadletters.web.operations import messages
 from queues.core.sources import OUTBOX
 from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent
-from queues.testing import drain
 from tests.support import planting
 from tests.support.access_table import ACCESS_RULES, WORKER_API_RULES
 from tests.support.admin_rows import admin_url
 from tests.support.api import APIClient
 from tests.support.connectors import configure_memory_connector
+from tests.support.draining import drain
 from tests.support.html import HTMX, get_form_data, select
 from tests.support.notifications import receive_webhooks
 from tests.support.runs import start_run

@@ -10,7 +10,7 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, Note, OperatorAction, RecoveryStatus
 from queues import handles, wakeups
 from queues.models import InboxMessage
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_text, select
 from tests.support.letter_page import submit

@@ -20,7 +20,7 @@ from deadletters.models import (
 )
 from queues import Terminal, handles, send
 from queues.models import DeliveryLogEntry, PerspectiveCursor, StoredEvent, Stream
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, get_form_data, get_links, get_text, select, select_one
 from tests.support.rows import insert_row

@@ -19,8 +19,8 @@ from queues import Terminal, attributed, handles, on_dead_letter, send
 from queues.hooks import subscribe
 from queues.masking.text import MASK
 from queues.models import DeliveryLogEntry, InboxMessage
-from queues.testing import drain
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
+from tests.support.draining import drain
 from tests.support.editing import edit
 from tests.support.factories import create_letter, create_run, create_user
 from tests.support.listing import list_ids

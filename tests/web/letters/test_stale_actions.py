@@ -5,7 +5,7 @@ import pytest
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 from queues import Terminal, handles
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.editing import edit
 from tests.support.factories import create_letter, create_user
 from tests.support.html import HTMX, get_form_data, get_text, select

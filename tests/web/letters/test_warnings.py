@@ -32,12 +32,12 @@ from deadletters.web.recovery import views as run_views
 from queues import Terminal, circuits
 from queues.core.exceptions import NotReady
 from queues.models import Destination, OutboxMessage
-from queues.testing import drain
 from tests.support import shell
 from tests.support.admin_rows import admin_url
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import configure_memory_connector, recover_and_drain
+from tests.support.draining import drain
 from tests.support.html import get_form_data, get_text, select
 from tests.support.runs import ALL_LETTERS, SINGLE_BATCH, reason_counts
 from tests.support.scheduling import scan

@@ -14,7 +14,7 @@ from deadletters.operations.queries import messages
 from queues import Delay, handles, send
 from queues.core.sources import STOPPED_UNTIL
 from queues.models import Destination, InboxMessage
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.html import HTMX, get_form_data, get_invalid_fields, get_links, get_text, select, select_one
 from tests.support.queued import (

@@ -7,8 +7,8 @@ from deadletters.alerts import channels
 from deadletters.groups import rollup
 from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, RemoteSource
 from deadletters.reports.setup import SETUP_PERIOD
-from queues.testing import drain
 from tests.support.connectors import configure_memory_connector, create_worker
+from tests.support.draining import drain
 from tests.support.factories import create_letter, create_user
 from tests.support.grouping import create_group
 from tests.support.html import get_links, select

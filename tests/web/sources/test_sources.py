@@ -14,9 +14,9 @@ from deadletters.letters.search import update_index
 from deadletters.models import ConnectorState, FailureGroup
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Subject
-from queues.testing import drain
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.connectors import build_message, configure_memory_connector, recover_and_drain
+from tests.support.draining import drain
 from tests.support.factories import create_user
 from tests.support.html import get_links, get_text, select, select_one
 from tests.support.runs import start_run

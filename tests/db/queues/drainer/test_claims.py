@@ -14,8 +14,8 @@ from queues.models import CircuitState, Destination, PauseKind, SourcePause, Str
 from queues.perspectives import subscribe
 from queues.store import claims
 from queues.store.claims import ClaimKind, Lease
-from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.draining import drain
 from tests.support.isolation import fresh_tables
 from tests.support.sources import DESTINATION, PERSPECTIVE, TYPE, attempt_counters
 

@@ -8,7 +8,7 @@ from queues.core.messages import stream_uuid
 from queues.core.sources import PERSPECTIVES
 from queues.models import PerspectiveCursor, PerspectiveEvent
 from queues.perspectives import subscribe
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 from tests.support.projecting import append_events, applied_versions, committed_versions, get_cursor
 

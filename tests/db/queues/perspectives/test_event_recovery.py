@@ -9,7 +9,7 @@ from deadletters.models import DeadLetter, RecoveryStatus
 from queues import Terminal, append_event, send
 from queues.core.outcomes import Cause
 from queues.models import InboxMessage, PerspectiveCursor
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_versions, get_cursor
 
 pytestmark = pytest.mark.django_db

@@ -9,8 +9,8 @@ from queues.core.outcomes import OutcomeKind
 from queues.core.sources import Queue
 from queues.models import PerspectiveCursor, PerspectiveEvent
 from queues.perspectives import subscribe
-from queues.testing import drain
 from tests.support.claims import claim_messages
+from tests.support.draining import drain
 from tests.support.projecting import PERSPECTIVES, UNREPRESENTABLE, applied_versions, committed_versions, get_cursor
 
 pytestmark = pytest.mark.django_db

@@ -15,7 +15,7 @@ from queues.core.outcomes import OutcomeKind
 from queues.core.sources import PERSPECTIVES
 from queues.models import PendingRebuild, PerspectiveSubscription
 from queues.perspectives import subscribe
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 from tests.support.projecting import append_events, get_cursor
 

@@ -11,7 +11,7 @@ from deadletters.management.subcommands import wait
 from deadletters.models import DeadLetter
 from queues import Terminal
 from queues.core.sources import PERSPECTIVES
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.projecting import append_events
 from tests.support.roundtrip import post_recover, render_all_views
 

@@ -9,7 +9,7 @@ from deadletters.models import DeadLetter
 from queues import append_event, handles, projects
 from queues.core.outcomes import Cause, OutcomeKind
 from queues.models import PerspectiveEvent, PerspectiveSubscription, ServiceInstance
-from queues.testing import drain
+from tests.support.draining import drain
 from tests.support.projecting import PERSPECTIVES, applied_versions, committed_versions
 
 pytestmark = pytest.mark.django_db

@@ -14,9 +14,9 @@ from queues.core.sources import OUTBOX
 from queues.models import DeliveryLogEntry, Destination, InboxMessage, OutboxMessage
 from queues.outbox import deliver
 from queues.store.circuits import DestinationStatus, update_circuits
-from queues.testing import drain
 from queues.transports.inbox import InboxTransport
 from tests.support.brokers import build_outgoing
+from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 
 

@@ -15,9 +15,9 @@ from queues.core.exceptions import InvalidSetting
 from queues.core.outcomes import Cause, OutcomeKind
 from queues.core.sources import OUTBOX
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
-from queues.testing import drain
 from queues.transports.inbox import InboxTransport
 from queues.transports.routes import get_transport
+from tests.support.draining import drain
 
 NOT_JSONB = {"text": "\x00 \ud800", "number": 10**400}
 

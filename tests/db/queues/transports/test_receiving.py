@@ -23,9 +23,9 @@ from queues.core.sources import OUTBOX
 from queues.models import InboxMessage, OutboxMessage
 from queues.receiving import receive
 from queues.store import messages
-from queues.testing import drain
 from queues.transports import consumers
 from queues.transports.kombu import close_all, create_connection
+from tests.support.draining import drain
 
 URL = "memory://"
 NOT_JSONB = {"text": "\x00 \ud800", "number": 10**400}

@@ -107,9 +107,9 @@ def send_marker(task_id: str) -> None:
 def publish_recoveries() -> None:
     """Drain the outbox. Over HTTP, the worker fetches its recoveries instead."""
     if not settings.SETUP.is_remote:
-        from queues.testing import drain
+        from queues.drainer import drain_inline
 
-        drain("wh_outbox")
+        drain_inline("wh_outbox")
 
 
 def disconnect_clients(socket_path: str, name: str) -> None:
