@@ -20,25 +20,10 @@ from queues.core.outcomes import Cause, FailureReason
 from queues.core.payloads import decode_payload, encode_payload
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, PERSPECTIVES
-from queues.drainer import DrainReport, drain_inline
+from queues.flows import FlowReport as FlowReport
+from queues.flows import Published as Published
+from queues.flows import drain as drain
 from queues.replay import prepare_replay
-
-
-def drain(source: str = INBOX) -> DrainReport:
-    """Deliver all due messages one at a time, on the test's thread and inside its transaction, if it has one.
-
-    Errors of handlers are recorded as they are in production, not raised.
-
-    Args:
-        source: "wh_inbox", "wh_outbox" or "wh_perspective_events".
-
-    Raises:
-        AssertionError: A handler exceeded its time limit. A sync handler is not interrupted.
-    """
-    report = drain_inline(source)
-    if report.timeouts:
-        raise AssertionError("\n".join(report.timeouts))
-    return report
 
 
 def run(

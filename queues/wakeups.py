@@ -9,7 +9,9 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 
@@ -25,6 +27,8 @@ log = get_logger(__name__)
 
 DRAIN_TASK = "queues.drain"
 RUN_DUE_TASK = "queues.run_due"
+
+_is_suppressed = ContextVar("is_suppressed", default=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,6 +55,8 @@ def wake(source: str) -> None:
 
 def send_on_commit(wakeup: Wakeup) -> None:
     """Send a wake-up once when the current transaction commits, or immediately outside a transaction."""
+    if _is_suppressed.get():
+        return
     unsent = _thread_state.unsent
     unsent.add(wakeup)
 
@@ -69,7 +75,18 @@ def send(wakeup: Wakeup) -> None:
     The first wake-up is published without delay. Equal ones within the next WAKEUP_DEBOUNCE_MS are merged into one,
     which is published at the end of that interval.
     """
-    _publisher.schedule(wakeup)
+    if not _is_suppressed.get():
+        _publisher.schedule(wakeup)
+
+
+@contextmanager
+def suppressed() -> Iterator[None]:
+    """Drop the wake-ups that the block requests, even if its transaction commits later."""
+    token = _is_suppressed.set(True)
+    try:
+        yield
+    finally:
+        _is_suppressed.reset(token)
 
 
 def flush(timeout: float = 1) -> bool:

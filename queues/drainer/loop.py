@@ -105,10 +105,13 @@ def drain(
     return threads.drain_loop.submit(run).result()
 
 
-def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False) -> DrainReport:
+def drain_inline(
+    *sources: str, should_stop: Callable[[], bool] = lambda: False, limit: float = math.inf
+) -> DrainReport:
     """Deliver due messages one at a time, on the caller's thread and connection. Never exits the process.
 
     This is meant for tests: it works inside a transaction, but it neither renews leases nor interrupts sync handlers.
+    It stops polling once it has more than `limit` results.
     """
     _prepare(sources)
     heartbeat.beat(sources)
@@ -116,7 +119,7 @@ def drain_inline(*sources: str, should_stop: Callable[[], bool] = lambda: False)
     with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
         state = Drain(sources, directory, should_stop)
         made_progress = True
-        while made_progress and not should_stop():
+        while made_progress and not should_stop() and state.report.messages <= limit:
             made_progress = False
             for queue in state.queues:
                 made_progress |= state.poll(queue, full=True)

@@ -1,5 +1,8 @@
 """Resolve a destination to its transport using the ROUTES setting."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from fnmatch import fnmatchcase
 
 from django.utils.module_loading import import_string
@@ -11,6 +14,18 @@ from queues.transports.base import Transport
 RESERVED_PREFIXES: dict[str, Transport] = {}
 """Transports for destinations that need no route, by prefix. Other apps add to this while Django starts."""
 
+_substitute: ContextVar[Transport | None] = ContextVar("substitute", default=None)
+
+
+@contextmanager
+def diverted_to(substitute: Transport) -> Iterator[None]:
+    """Inside the block, use `substitute` in place of every transport whose messages leave this database."""
+    token = _substitute.set(substitute)
+    try:
+        yield
+    finally:
+        _substitute.reset(token)
+
 
 def get_transport(destination: str | None) -> Transport:
     """Return the transport for a destination. An exact match wins, followed by the longest matching pattern.
@@ -18,6 +33,12 @@ def get_transport(destination: str | None) -> Transport:
     Raises:
         NoRoute: No route matches.
     """
+    transport = _resolve_route(destination)
+    substitute = _substitute.get()
+    return transport if substitute is None or transport.atomic else substitute
+
+
+def _resolve_route(destination: str | None) -> Transport:
     if destination is None:
         raise NoRoute(None)
     for prefix, reserved in RESERVED_PREFIXES.items():

@@ -1,0 +1,158 @@
+"""Run a flow of messages through the queues in a test. Projects import these names from `queues.testing`."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any, ClassVar, NamedTuple
+
+from django.db.models import F, Min, OuterRef, QuerySet, Subquery
+
+from queues import wakeups
+from queues.conf import conf
+from queues.core.payloads import decode_payload
+from queues.core.registry import registry
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL
+from queues.drainer import DrainReport, drain_inline
+from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent
+from queues.store.controls import database_now
+from queues.transports import routes
+from queues.transports.base import OutgoingMessage
+
+
+@dataclass(frozen=True, kw_only=True)
+class Published:
+    """An outbox message that `drain` collected instead of publishing it.
+
+    Attributes:
+        type: The message type.
+        payload: The decoded payload.
+        destination: The destination that was passed to `publish`.
+        headers: The sender's headers, without those that a transport adds.
+        stream: The stream's name, or its id as text. None if the message has no stream.
+    """
+
+    type: str
+    payload: Any
+    destination: str
+    headers: Mapping[str, str] = field(default_factory=dict)
+    stream: str | None = None
+
+
+@dataclass
+class FlowReport(DrainReport):
+    """The results of `drain`. Its `counts` are the deliveries by outcome, such as `{"success": 2, "failure": 1}`.
+
+    Attributes:
+        published: The messages that would have been published, in the order of delivery.
+        unhandled: The types of queued inbox messages without a handler, and of queued events that their perspective
+            does not apply.
+    """
+
+    published: list[Published] = field(default_factory=list)
+    unhandled: set[str] = field(default_factory=set)
+
+
+def drain(source: str | None = None, *, skip_delays: bool = False, max_deliveries: int = 1000) -> FlowReport:
+    """Deliver messages until none is due, on the test's thread and inside its transaction, if it has one.
+
+    Errors of handlers are recorded as they are in production, not raised. Outbox messages are collected in the report
+    instead of being published, unless they are routed to the inbox. No wake-ups are sent.
+
+    Args:
+        source: "wh_inbox", "wh_outbox" or "wh_perspective_events". By default, all three.
+        skip_delays: Also deliver delayed messages and retries, in due order. Stopped and paused messages still wait.
+        max_deliveries: A flow with more deliveries is considered endless. Each attempt counts.
+
+    Raises:
+        AssertionError: The flow is endless, or a handler exceeded its time limit. A sync handler is not interrupted.
+        ValueError: The source is unknown.
+    """
+    sources = SOURCES if source is None else (source,)
+    report = FlowReport()
+    with wakeups.suppressed(), routes.diverted_to(_CollectingTransport(report.published)):
+        while True:  # Each round uses up a delay, and only deliveries create new ones.
+            started_at = database_now()
+            results = drain_inline(*sources, limit=max_deliveries - report.messages)
+            if results.timeouts:
+                raise AssertionError("\n".join(results.timeouts))
+            for name, counts in results.by_source.items():
+                report.by_source[name].update(counts)
+
+            backlogs = [backlog for name in sources for backlog in _list_backlogs(name)]
+            if report.messages > max_deliveries:
+                types = ", ".join(sorted({backlog.type for backlog in backlogs})) or "nothing"
+                raise AssertionError(
+                    f"The flow did not end within {max_deliveries:,} deliveries. Still queued: {types}. "
+                    "Look for a handler that sends or retries without end, or pass a higher max_deliveries."
+                )
+            if not skip_delays or not _skip_next_delay(backlogs, after=started_at):
+                report.unhandled = {backlog.type for backlog in backlogs if not backlog.is_handled}
+                return report
+
+
+@dataclass
+class _CollectingTransport:
+    atomic: ClassVar[bool] = False
+    published: list[Published]
+
+    def publish(self, message: OutgoingMessage) -> None:
+        stream = message.metadata.get("stream") or message.stream_id
+        self.published.append(
+            Published(
+                type=message.message_type,
+                payload=decode_payload(message.event_data, message.envelope_raw, limits=conf().payload_limits()),
+                destination=message.destination or "",
+                headers=message.metadata.get("headers") or {},
+                stream=str(stream) if stream else None,
+            )
+        )
+
+
+class _Backlog(NamedTuple):
+    """The messages of one type in one queue."""
+
+    type: str
+    rows: QuerySet[Any]
+    is_handled: bool
+
+
+def _list_backlogs(source: str) -> list[_Backlog]:
+    if source == PERSPECTIVES:
+        return _list_event_backlogs()
+    model = InboxMessage if source == INBOX else OutboxMessage
+    rows: QuerySet[Any] = model.objects.filter(processed_at=None)
+    return [
+        _Backlog(name, rows.filter(message_type=name), is_handled=source == OUTBOX or registry.get(name) is not None)
+        for name in rows.values_list("message_type", flat=True).distinct()
+    ]
+
+
+def _list_event_backlogs() -> list[_Backlog]:
+    stored_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
+    rows = PerspectiveEvent.objects.annotate(type=stored_type).filter(processed_at=None, type__isnull=False)
+    backlogs = []
+    for perspective, name in rows.values_list("perspective_name", "type").distinct():
+        projection = registry.projection(perspective)
+        is_handled = projection is not None and name in projection.event_types
+        backlogs.append(_Backlog(name, rows.filter(perspective_name=perspective, type=name), is_handled))
+    return backlogs
+
+
+def _skip_next_delay(backlogs: Sequence[_Backlog], *, after: datetime) -> bool:
+    """Make the first message due that was not yet due at `after`. Return False if there is none.
+
+    All delays shrink by the same amount, so they keep their order with the delays that handlers request later.
+    Unhandled types are left out, because the drainer would postpone an unhandled event again each time.
+    """
+    delayed = [
+        backlog.rows.filter(scheduled_for__gt=after, scheduled_for__lt=STOPPED_UNTIL)
+        for backlog in backlogs
+        if backlog.is_handled
+    ]
+    due_times = [due_at for rows in delayed if (due_at := rows.aggregate(first=Min("scheduled_for"))["first"])]
+    if not due_times:
+        return False
+    skipped = max(min(due_times) - database_now(), timedelta(0))
+    for rows in delayed:
+        rows.update(scheduled_for=F("scheduled_for") - skipped)
+    return True
