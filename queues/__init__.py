@@ -12,20 +12,22 @@ from queues.core.exceptions import InvalidMessage, VersionConflict
 from queues.core.hooks import DeadLetter
 from queues.core.messages import Message, NewMessage
 from queues.core.outcomes import Delay, Terminal
-from queues.core.registry import handles, on_dead_letter, projects
+from queues.core.registry import handles, on_dead_letter, projects, rename_type
 
 if TYPE_CHECKING:
     from queues.inbox import Receipt, asend, send, send_many
     from queues.outbox import apublish, publish
-    from queues.perspectives import Appended, append_event
+    from queues.perspectives import Appended, EventStream, append_event, read_stream
 
 _MODULE_BY_NAME = {
     "Appended": "queues.perspectives",
+    "EventStream": "queues.perspectives",
     "Receipt": "queues.inbox",
     "append_event": "queues.perspectives",
     "apublish": "queues.outbox",
     "asend": "queues.inbox",
     "publish": "queues.outbox",
+    "read_stream": "queues.perspectives",
     "send": "queues.inbox",
     "send_many": "queues.inbox",
 }
@@ -34,6 +36,7 @@ __all__ = [
     "Appended",
     "DeadLetter",
     "Delay",
+    "EventStream",
     "Failure",
     "InvalidMessage",
     "Message",
@@ -54,6 +57,8 @@ __all__ = [
     "on_dead_letter",
     "projects",
     "publish",
+    "read_stream",
+    "rename_type",
     "send",
     "send_many",
 ]

@@ -2,9 +2,10 @@
 
 from typing import Any
 
-from queues import definitions, hooks, periodic, perspectives, schedule
+from queues import definitions, hooks, periodic, schedule
 from queues.conf import conf
 from queues.migrating import has_table, is_migrated, update_definitions
+from queues.perspectives import subscriptions
 from queues.store import partitions
 
 
@@ -19,5 +20,6 @@ def after_migrate(using: str, **_: Any) -> None:
     )
     if has_table("queues.DueWork"):
         periodic.create_rows()
-    perspectives.subscribe()
+    subscriptions.adopt_subscriptions()
+    subscriptions.subscribe()
     hooks.subscribe()

@@ -19,15 +19,25 @@ from psycopg import IsolationLevel
 
 from deadletters.common.connections import HEARTBEAT_SECONDS, get_broker_timeouts
 from queues.conf import REMOVED_SETTINGS, UNVERSIONED, conf, dead_letter_store
+from queues.core.registry import registry as handlers
 from queues.db import get_missing_options
 from queues.definitions import get_app_labels
-from queues.migrating import describe_drift, reject_old_database
+from queues.migrating import describe_drift, is_migrated, reject_old_database
+from queues.models import Perspective, Stage
+from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
+from queues.perspectives.subscriptions import find_reused_names
 from queues.routers import APP_LABELS
 from queues.schedule import get_entries
 from queues.store import partitions
 from queues.wakeups import DRAIN_WAKEUPS
 
 MIN_POSTGRESQL_VERSION = 15
+
+_MISSING_MESSAGES = {
+    SubscriptionKind.PERSPECTIVE: "Events are queued for the perspective {name}, which this build lacks.",
+    SubscriptionKind.EVENT_TYPE: "The perspective {name} subscribes to {type}, which this build does not apply.",
+    SubscriptionKind.HOOK: "Messages are queued for a dead-letter hook of {type}, which this build lacks.",
+}
 
 
 @register()
@@ -171,6 +181,43 @@ def check_schema(*, databases: Sequence[str] | None = None, **_: Any) -> list[Ch
         message = "The delivery log has no partition for next month. Attempts are not logged in a month without one."
         return [checks.Warning(message, hint=hint, id="queues.W011")]
     return []
+
+
+@register()
+def check_perspective_declarations(**_: Any) -> list[CheckMessage]:
+    """Check that each perspective says whether its streams may run in parallel."""
+    hint = (
+        "Pass independent_streams=True to @projects if each event reads and writes only its own stream's data."
+        " Otherwise pass independent_streams=False, or concurrent events can overwrite each other's changes."
+    )
+    message = "The perspective {} does not declare whether its streams are independent."
+    return [
+        checks.Warning(message.format(projection.perspective), hint=hint, id="queues.W015")
+        for projection in handlers.projections()
+        if projection.independent_streams is None
+    ]
+
+
+@register(checks.Tags.database)
+def check_subscriptions(*, databases: Sequence[str] | None = None, **_: Any) -> list[CheckMessage]:
+    """Check the stored perspectives and subscriptions against the code."""
+    if DEFAULT_DB_ALIAS not in (databases or ()) or not is_migrated("queues", DEFAULT_DB_ALIAS):
+        return []
+    stored = list(Perspective.objects.order_by("key"))
+    messages: list[CheckMessage] = []
+    for name, owner in find_reused_names(stored).items():
+        message = f"The perspective {name} uses a former name of {owner}, so they would share their cursors."
+        messages.append(checks.Error(message, hint="Give it a name that has never been used.", id="queues.E008"))
+    for missing in find_missing_in_build():
+        message = _MISSING_MESSAGES[missing.kind].format(name=missing.name, type=missing.type)
+        hint = "Restore it, declare its former name if it was renamed, or retire it on the Queues page."
+        messages.append(checks.Warning(message, hint=hint, id="queues.W016"))
+    for perspective in stored:
+        if perspective.rebuild_reason and perspective.stage != Stage.RETIRED:
+            message = f"The perspective {perspective.name} needs a rebuild. {perspective.get_rebuild_reason_display()}"
+            hint = f"Run `manage.py queues rebuild {perspective.name}`."
+            messages.append(checks.Warning(message, hint=hint, id="queues.W017"))
+    return messages
 
 
 @register()

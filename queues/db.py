@@ -84,6 +84,11 @@ def fetch_distinct(table: str, expression: str, *, where: str, limit: int, **par
     return [value for (value,) in fetch_all(sql, params)]
 
 
+def set_lock_timeout(seconds: float) -> None:
+    """Limit each wait for a lock, until the transaction ends."""
+    execute("SELECT set_config('lock_timeout', %s, true)", [f"{seconds}s"])
+
+
 def uuid_array(ids: Iterable[UUID]) -> str:
     """Format UUIDs as an array literal, which is cheaper than having psycopg adapt each element of a list."""
     return "{" + ",".join(value.hex for value in ids) + "}"

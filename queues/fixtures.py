@@ -11,7 +11,7 @@ from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredE
 
 def connect_receivers() -> None:
     """Prepare the queue tables for `loaddata`."""
-    for model in (InboxMessage, OutboxMessage, PerspectiveEvent):
+    for model in (InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent):
         post_save.connect(_advance_position, sender=model)
     suspend_triggers("queues.loading", InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent)
 
@@ -29,9 +29,9 @@ def suspend_triggers(parameter: str, *models: type[Model]) -> None:
         post_save.connect(toggle, sender=model, weak=False)
 
 
-def _advance_position(*, instance: WorkRow, raw: bool, using: str, **_: Any) -> None:
+def _advance_position(*, instance: WorkRow | StoredEvent, raw: bool, using: str, **_: Any) -> None:
     """Order new messages after the loaded ones. `loaddata` only resets the sequences of primary keys."""
-    if raw:
+    if raw and isinstance(instance.position, int):  # Events in older dumps have none.
         with connections[using].cursor() as cursor:
             cursor.execute(
                 "SELECT setval(name, greatest(nextval(name), %s)) FROM pg_get_serial_sequence(%s, 'position') name",

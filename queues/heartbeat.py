@@ -34,7 +34,7 @@ from uuid import UUID
 from celery.signals import worker_init, worker_ready, worker_shutdown
 from celery.worker import state
 from django.db import Error
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 from uuid_utils.compat import uuid7
@@ -146,14 +146,19 @@ def report_exit() -> None:
 def _describe_handlers() -> dict[str, Any]:
     return {
         "types": registry.types(),
-        "perspectives": {projection.perspective: projection.event_types for projection in registry.projections()},
+        "perspectives": registry.describe_projections(),
     }
+
+
+def get_recent_instances() -> QuerySet[ServiceInstance]:
+    """Return the workers and processes that were seen within UNHANDLED_GRACE_SECONDS, and may be restarting."""
+    window = timedelta(seconds=max(conf().unhandled_grace_seconds, conf().instance_timeout_seconds))
+    return ServiceInstance.objects.filter(last_heartbeat_at__gt=Now() - window)
 
 
 def get_handled_types(perspective: str | None = None) -> set[str]:
     """Return the message types, or a perspective's event types, of workers seen within UNHANDLED_GRACE_SECONDS."""
-    window = timedelta(seconds=max(conf().unhandled_grace_seconds, conf().instance_timeout_seconds))
-    instances = ServiceInstance.objects.filter(last_heartbeat_at__gt=Now() - window)
+    instances = get_recent_instances()
     if perspective:
         reports = instances.values_list("metadata__perspectives", flat=True).distinct()
         return {name for report in reports if report for name in report.get(perspective, ())}

@@ -25,6 +25,9 @@ SELECT q.name, l.*
         UNION
         SELECT 'wh_perspective_events:' || unnest(%(perspectives)s::text[])) AS q(name)
  CROSS JOIN LATERAL queues_waiting_lanes_wh_perspective_events(q.name, %(grace)s) l
+UNION ALL
+SELECT 'wh_perspective_events:' || key, NULL, false FROM queues_perspectives
+ WHERE stage = 'preparing' OR stage = 'retired' AND names ?| %(perspectives)s::text[]
 """
 
 _RECORD_WAKEUP = """
@@ -36,7 +39,7 @@ ON CONFLICT (name) DO UPDATE SET resend_at = excluded.resend_at + least((exclude
 
 def find_due_sources() -> set[str]:
     """Return the sources in which some worker could make progress now. Usually makes one query."""
-    perspectives = [projection.perspective for projection in registry.projections()]
+    perspectives = list(registry.describe_projections())
     grace = timedelta(seconds=conf().unhandled_grace_seconds)
     rows = fetch_all(_WAITING_LANES, {"grace": grace, "perspectives": perspectives})
     get_handled_types = cache(heartbeat.get_handled_types)  # Other workers may have other handlers.

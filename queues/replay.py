@@ -32,13 +32,14 @@ def _prepare_handler(export: Export) -> Replay:
     source = PERSPECTIVES if perspective else INBOX
     if perspective:
         projection = registry.projection(perspective)
-        if projection is None or name not in projection.event_types:
+        applied_types = registry.with_other_names(projection.event_types) if projection else {}
+        if projection is None or name not in applied_types:
             raise NoHandler(f"No projection applies {name} to {perspective}.")
-        handler = projection.handler
+        handler, name = projection.handler, applied_types[name]
     elif (registered := registry.get(name)) is None:
         raise NoHandler(f"No handler is registered for {name}.")
     else:
-        handler = registered
+        handler, name = registered, registered.type
     try:
         if body is None:
             _, body = parse_members(export.text, limits=PayloadLimits(max_depth=MAX_DEPTH))["payload"]

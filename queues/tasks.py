@@ -23,6 +23,7 @@ from queues.drainer.crash_recovery import recover_crashed_drains
 from queues.logs import get_logger
 from queues.models import CounterDelta
 from queues.periodic import Work
+from queues.perspectives import subscriptions
 from queues.store import counters, partitions
 
 log = get_logger(__name__)
@@ -205,7 +206,8 @@ def _watch(sources: Collection[str], *, receives_ticks: bool) -> None:
 
 
 def cleanup() -> None:
-    """Maintain the delivery log's partitions, and delete stale worker rows and expired deduplication IDs."""
+    """Maintain the delivery log's partitions. Delete stale workers, expired deduplication IDs and retired queues."""
+    subscriptions.delete_retired_events()
     partitions.create_upcoming(conf().delivery_log_months_ahead)
     if (days := conf().delivery_log_retention_days) is not None:
         partitions.drop_expired(days)
@@ -222,7 +224,12 @@ def list_work() -> list[Work]:
             only_if_needed=True,
             is_needed=lambda: Q(Exists(CounterDelta.objects.all())),
         ),
-        Work(name="clean up queues", function=cleanup, seconds=3600),
+        Work(
+            name="clean up queues",
+            function=cleanup,
+            seconds=3600,
+            is_needed=lambda: Q(Exists(subscriptions.get_retired_events())),
+        ),
     ]
 
 

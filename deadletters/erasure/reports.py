@@ -51,7 +51,7 @@ KEPT_ROWS: Mapping[str, tuple[Any, Sequence[str]]] = {
     ),
     "events": (
         _("Stored events and their streams, which belong to your application."),
-        ("wh_event_store", "wh_perspective_cursors", "queues_pending_rebuilds"),
+        ("wh_event_store", "wh_perspective_cursors", "queues_pending_rebuilds", "queues_dead_events"),
     ),
     "message_ids": (
         _("Message IDs that equal the ID. They are kept until they expire, so that duplicates are recognised."),

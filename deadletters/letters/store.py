@@ -8,6 +8,7 @@ from functools import cache
 from typing import Any
 from uuid import UUID
 
+from django.db.models import OuterRef
 from django.db.models.fields.json import KT
 from uuid_utils.compat import uuid7
 
@@ -19,7 +20,7 @@ from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.core import wakeups
 from deadletters.core.timeouts import statement_timeout
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.payloads.secrets import load_letter_secrets, load_message_secrets
 from deadletters.subjects import scan
 from deadletters.subjects.finding import find_subjects
@@ -27,7 +28,6 @@ from deadletters.subjects.rules import load_rules
 from queues import outbox
 from queues.conf import conf
 from queues.core.dead_letters import (
-    ALREADY_APPLIED,
     FailedMessage,
     LoadedRecovery,
     MessageIdentity,
@@ -39,6 +39,7 @@ from queues.core.outcomes import Cause, FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX, PERSPECTIVES
 from queues.db import execute, fetch_all, fetch_value
 from queues.masking.quoted import Secrets
+from queues.models import Perspective
 
 COUNTS_TIMEOUT_SECONDS = 0.5
 """The drain loop, which also renews leases, waits while counts are stored."""
@@ -148,14 +149,19 @@ class Store:
         )
         return int(limit) if limit else None
 
-    def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
-        """Return the ids of the stream's dead-lettered events that the perspective has still not applied."""
-        letters = (
-            DeadLetter.objects.unrecovered()
-            .filter(source_table=PERSPECTIVES, perspective_name=perspective, stream_id=stream_id)
-            .exclude(occurrences__skip_reason=ALREADY_APPLIED)
+    def find_perspectives_with_letters(self) -> set[str]:
+        """Return the keys of the perspectives that have a letter which is neither recovered nor given up."""
+        letters = DeadLetter.objects.filter(
+            source_table=PERSPECTIVES,
+            perspective_name=OuterRef("key"),
+            recovery_status__in=(RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD),
         )
-        return {UUID(event_id) for event_id in letters.values_list(KT("source_row__event_id"), flat=True) if event_id}
+        first = letters.order_by("recovery_status").values("recovery_status")[:1]  # Ordering selects the index.
+        return set(Perspective.objects.alias(first=first).filter(first__isnull=False).values_list("key", flat=True))
+
+    def reorder_events(self, perspective: str, limit: int) -> bool:
+        """See `deadletters_reorder_events`."""
+        return bool(fetch_value("SELECT deadletters_reorder_events(%s, %s)", [perspective, limit]))
 
     def read(self, dead_letter_id: UUID) -> StoredBody | None:
         """Return the current body of a letter, or None if it has been purged."""

@@ -209,6 +209,12 @@ class DeadLetter(models.Model):
             ),
         ]
         indexes = [
+            # For the state and the catch-ups of a perspective.
+            models.Index(
+                name="wh_dead_letters_perspective",
+                fields=["perspective_name", "recovery_status"],
+                condition=Q(perspective_name__isnull=False),
+            ),
             # For the letter list and its filters. The id breaks ties for keyset pagination.
             #
             # Every index that ends with the id has a condition, even if all rows meet it. While the statistics say that

@@ -10,8 +10,8 @@ from deadletters.models import Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
-from queues.core.outcomes import FailureReason
 from queues.models import InboxMessage, PerspectiveEvent
+from queues.sql import CONSTANTS as QUEUE_CONSTANTS
 from queues.sql import WORK_TABLES, name_constants, render_files
 
 SQL_DIR = Path(__file__).parent
@@ -35,6 +35,7 @@ FILES = [
     "rejections.sql",
     "recover.sql",
     "triage.sql",
+    "events.sql",
     "edits.sql",
     "purge.sql",
     "archive.sql",
@@ -46,12 +47,11 @@ FILES = [
     "probes.sql",
 ]
 CONSTANTS = {
-    **name_constants(RecoveryStatus, Disposition, FailureReason),
+    **QUEUE_CONSTANTS,
+    **name_constants(RecoveryStatus, Disposition),
     "erased": ERASED,
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
-    # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.
-    "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",
 }
 
 _WORK_COLUMNS = [

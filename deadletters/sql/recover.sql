@@ -180,7 +180,6 @@ BEGIN
                                        ELSE l.operator_disposition END
       FROM jsonb_to_recordset(p_messages) AS e(dead_letter_id uuid, item_id uuid, message_id uuid, original_id uuid)
      WHERE l.dead_letter_id = ANY (p_sent) AND l.dead_letter_id = e.dead_letter_id;
-    -- skip_reason stays until the next outcome: it may record that a perspective has already applied the event.
     UPDATE deadletters_occurrences o
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
            recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l

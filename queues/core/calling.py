@@ -13,8 +13,8 @@ deadline: ContextVar[float | None] = ContextVar("deadline", default=None)
 """The `time.monotonic()` value at which `call` cancels a coroutine, or None for no time limit."""
 
 
-def call(function: Callable[[Any], object], argument: Any) -> object:
-    """Call `function(argument)`, await the result if necessary, and return it.
+def call(function: Callable[..., object], *arguments: Any) -> object:
+    """Call `function(*arguments)`, await the result if necessary, and return it.
 
     The result is inspected rather than the function, because a synchronous decorator can hide a coroutine function.
     A coroutine's ORM calls run on the calling thread, and therefore in the caller's transaction.
@@ -23,7 +23,7 @@ def call(function: Callable[[Any], object], argument: Any) -> object:
         TypeError: The function returned a generator, so its body has not run.
         TimeoutError: A coroutine was cancelled at the `deadline`.
     """
-    result = function(argument)
+    result = function(*arguments)
     if result is None:
         return None
     if inspect.isawaitable(result):

@@ -16,9 +16,6 @@ CONNECTOR_PREFIX = "connector:"
 REMOTE_PREFIX = f"{CONNECTOR_PREFIX}remote:"
 """Drainers skip the destinations with this prefix. The workers of other services claim their messages over HTTP."""
 
-ALREADY_APPLIED = "The perspective has already applied this event."
-"""The skip reason that tells the store an event is part of its perspective, although its letter is not recovered."""
-
 
 @dataclass(frozen=True, kw_only=True)
 class FailedMessage:
@@ -142,8 +139,12 @@ class DeadLetterStore(Protocol):
         """Return the `max_attempts` with which a letter's message was first sent."""
         ...
 
-    def find_dead_events(self, perspective: str, stream_id: UUID) -> set[UUID]:
-        """Return the ids of the stream's events that the perspective dead-lettered and has not applied since."""
+    def find_perspectives_with_letters(self) -> set[str]:
+        """Return the keys of the perspectives that have a letter which is neither recovered nor given up."""
+        ...
+
+    def reorder_events(self, perspective: str, limit: int) -> bool:
+        """Move up to `limit` letters of a perspective to their places in a catch-up. Return True if more may remain."""
         ...
 
     def find_unrecovered(self, source: str, source_ids: Sequence[UUID]) -> set[UUID]:

@@ -32,6 +32,10 @@ class HandlerConflict(QueuesError):
         super().__init__(f"{first} and {second} both {verb} {name}; only one can")
 
 
+class InvalidDeclaration(QueuesError):
+    """The options of a perspective, or the former names of perspectives or types, contradict each other."""
+
+
 class DeadLetterPurged(QueuesError):
     """The dead letter has been purged."""
 

@@ -1,15 +1,16 @@
 """The decorators that register handlers, projections and dead-letter hooks, and the registry behind them."""
 
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from copy import copy
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, StrEnum
 from typing import Any, TypeVar
 from uuid import UUID
 
-from queues.core.exceptions import HandlerConflict, InvalidSetting
+from queues.core.exceptions import HandlerConflict, InvalidDeclaration, InvalidSetting
 from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH, DeadLetter, get_hook_type
 from queues.core.messages import MAX_NAME_LENGTH, Message
 from queues.core.outcomes import RetryLimits
@@ -98,65 +99,172 @@ class Projection:
     event_types: tuple[str, ...]
     commutative: bool = False
     rewind: Callable[[UUID], object] | None = None
+    reset: Callable[[], object] | None = None
+    independent_streams: bool | None = None
+    start: str = "beginning"
+    former_names: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        _check_name("perspective", self.perspective, MAX_PERSPECTIVE_LENGTH)
+        for name in self.names:
+            _check_name("perspective", name, MAX_PERSPECTIVE_LENGTH)
         if not self.event_types:
             raise InvalidSetting("event types", self.event_types, "at least one type")
         for event_type in self.event_types:
             _check_name("event type", event_type, MAX_NAME_LENGTH)
+        if not isinstance(self.independent_streams, bool | None):
+            raise InvalidSetting("independent_streams", self.independent_streams, "True or False")
+        if self.start not in ("beginning", "now"):
+            raise InvalidSetting("start", self.start, '"beginning" or "now"')
+        if contradiction := self._find_contradiction():
+            raise InvalidDeclaration(f"The perspective {self.perspective} {contradiction}")
+
+    def _find_contradiction(self) -> str | None:
+        if self.is_sequential and self.rewind:
+            return "has streams that share data, so one stream cannot be rewound. Replace rewind= with reset=."
+        if self.is_sequential and self.handler.concurrency > 1:
+            return "applies one event at a time. Remove concurrency=."
+        if self.reset and self.rewind:
+            return "has two ways to be rebuilt. Remove reset=, or remove rewind= if its streams share data."
+        if self.reset and self.independent_streams is None:
+            return "has reset=, but does not say whether its streams share data. Add independent_streams=."
+        if self.perspective in self.former_names:
+            return "lists its own name in former_names. Remove it there."
+        return None
 
     @property
     def perspective(self) -> str:
         return self.handler.type
 
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The perspective's current name, followed by its former names."""
+        return (self.perspective, *self.former_names)
+
+    @property
+    def is_sequential(self) -> bool:
+        """True if the perspective declares that its streams are not independent."""
+        return self.independent_streams is False
+
 
 class Registry:
-    """Holds one handler per message type and one projection per perspective."""
+    """Holds one handler per message type and one projection per perspective, and finds them by any of their names.
+
+    Attributes:
+        renames: The new name of each type that this build has renamed with `rename_type`.
+        stored_renames: The (former name, new name) pairs of all builds, as last read from the database.
+        perspective_keys: The `Perspective.key` of each projection, by its name, as last read from the database.
+    """
 
     def __init__(self) -> None:
         self._handlers: dict[str, Handler] = {}
         self._projections: dict[str, Projection] = {}
+        self.renames: dict[str, str] = {}
+        self.stored_renames: Collection[tuple[str, str]] = ()
+        self.perspective_keys: Mapping[str, str] = {}
 
     def add(self, handler: Handler) -> None:
-        """Register a handler. Raises HandlerConflict if another function handles the type."""
-        existing = self._handlers.get(handler.type)
-        if existing is not None and existing.location != handler.location:
-            raise HandlerConflict(handler.type, existing.name, handler.name)
+        """Register a handler. Raises HandlerConflict if another function handles the type, under any of its names."""
+        self._reject_conflict(handler, self.renames.items())
         self._handlers[handler.type] = handler
 
+    def _reject_conflict(self, handler: Handler, renames: Iterable[tuple[str, str]]) -> None:
+        for name in _follow_renames([handler.type], renames):
+            existing = self._handlers.get(name)
+            if existing is not None and existing.location != handler.location:
+                raise HandlerConflict(handler.type, existing.name, handler.name)
+
+    def add_rename(self, former_name: str, name: str) -> None:
+        """Declare a former name of a type. See `rename_type` for the errors."""
+        if self.renames.get(former_name) == name:
+            return
+        if former_name in self.renames:
+            raise InvalidDeclaration(
+                f"The type {former_name} is renamed to both {self.renames[former_name]} and {name}. Keep one of them."
+            )
+        if name in _follow_renames([former_name], self.renames.items()):
+            raise InvalidDeclaration(f"{former_name} and {name} already name one type. Remove this rename_type() call.")
+        for handler in self._handlers.values():
+            self._reject_conflict(handler, [*self.renames.items(), (former_name, name)])
+        self.renames[former_name] = name
+
+    def with_other_names(self, types: Iterable[str]) -> dict[str, str]:
+        """Map each of the types, and each of their former and later names, to the name that was given.
+
+        Another build's rename is ignored if this build registers both names, because it treats them as two types.
+        """
+        stored = [names for names in self.stored_renames if not all(map(self._is_registered, names))]
+        return _follow_renames(types, [*self.renames.items(), *stored])
+
+    def _is_registered(self, name: str) -> bool:
+        return name in self._handlers or any(name in each.event_types for each in self._projections.values())
+
     def get(self, message_type: str) -> Handler | None:
-        return self._handlers.get(message_type)
+        """Return the handler of a type, which may be registered under another of the type's names."""
+        if handler := self._handlers.get(message_type):
+            return handler
+        names = self.with_other_names([message_type])
+        return next((self._handlers[name] for name in names if name in self._handlers), None)
 
     def types(self) -> tuple[str, ...]:
-        return tuple(sorted(self._handlers))
+        """Return all names of the message types that have a handler."""
+        return tuple(sorted(self.with_other_names(self._handlers)))
 
     def hooked_types(self) -> tuple[str, ...]:
-        """Return the message types that have a dead-letter hook."""
-        return tuple(sorted(handler.hook_for for handler in self._handlers.values() if handler.hook_for is not None))
+        """Return all names of the message types that have a dead-letter hook."""
+        types = [handler.hook_for for handler in self._handlers.values() if handler.hook_for is not None]
+        return tuple(sorted(self.with_other_names(types)))
 
     def add_projection(self, projection: Projection) -> None:
-        """Register a projection. Raises HandlerConflict if another function projects the perspective."""
+        """Register a projection. See `projects` for the errors."""
         name, handler = projection.perspective, projection.handler
         existing = self._projections.get(name)
         if existing is not None and existing.handler.location != handler.location:
             raise HandlerConflict(name, existing.handler.name, handler.name, verb="project")
+        for other in self._projections.values():
+            shared = set(other.names) & set(projection.names)
+            if shared and other is not existing:
+                raise InvalidDeclaration(
+                    f"The perspectives {other.perspective} and {name} both use the name {min(shared)}."
+                    " Remove it from former_names, or give one of them a new name."
+                )
         self._projections[name] = projection
 
     def projection(self, perspective: str) -> Projection | None:
-        return self._projections.get(perspective)
+        """Return the projection that has this key, name or former name."""
+        for name, key in self.perspective_keys.items():
+            if key == perspective:
+                return self._projections.get(name)
+        return next((each for each in self._projections.values() if perspective in each.names), None)
 
     def projections(self) -> tuple[Projection, ...]:
         return tuple(self._projections[name] for name in sorted(self._projections))
 
+    def describe_projections(self) -> dict[str, list[str]]:
+        """Return all names of the event types that this process applies, by each known name of their perspective."""
+        return {
+            name: list(self.with_other_names(each.event_types))
+            for each in self.projections()
+            for name in (*each.names, self.perspective_keys.get(each.perspective, each.perspective))
+        }
+
     @contextmanager
     def temporary(self) -> Iterator["Registry"]:
         """Undo all registrations that are made inside the block. For tests."""
-        saved = dict(self._handlers), dict(self._projections)
+        saved = {name: copy(value) for name, value in vars(self).items()}
         try:
             yield self
         finally:
-            self._handlers, self._projections = saved
+            vars(self).update(saved)
+
+
+def _follow_renames(types: Iterable[str], renames: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Map each name that a chain of renames connects to one of the types, in either direction, to that type."""
+    links = [link for former_name, name in renames for link in ((former_name, name), (name, former_name))]
+    links += [(get_hook_type(first), get_hook_type(second)) for first, second in links]
+    names = {name: name for name in types}
+    while reached := {second: names[first] for first, second in links if first in names and second not in names}:
+        names |= reached
+    return names
 
 
 registry = Registry()
@@ -254,6 +362,9 @@ def on_dead_letter(
 def projects(
     perspective: str,
     *event_types: str,
+    independent_streams: bool | None = None,
+    start: str = "beginning",
+    former_names: Sequence[str] = (),
     max_attempts: Limit = UNSET,
     max_delays: Limit = UNSET,
     time_limit: float | None = None,
@@ -262,21 +373,36 @@ def projects(
     after_death: str = AfterDeath.HOLD,
     commutative: bool = False,
     rewind: Callable[[UUID], object] | None = None,
+    reset: Callable[[], object] | None = None,
 ) -> Callable[[HandlerFunction], HandlerFunction]:
     """Register a function that applies events to a perspective (a projection, or read model).
 
     The function receives each event as a `Message`, in version order within its stream. Its writes commit together
-    with the perspective's cursor. Arguments that are not listed here, and the errors, are those of `handles`.
+    with the perspective's cursor. Arguments that are not listed here are those of `handles`.
 
     Args:
         perspective: The perspective's name.
         event_types: The types of event to apply.
+        independent_streams: True if an event reads and writes only the data of its own stream, so that streams can run
+            in parallel. With False, the perspective is sequential: it applies one event at a time, and never before an
+            event that had committed when this one was appended. If omitted, streams run in parallel and a check warns.
+        start: With "beginning", workers apply the existing events to a new perspective. With "now", it starts at the
+            events that are appended after its first deploy, and so do its rebuilds.
+        former_names: The names that the perspective had in earlier builds. It keeps their cursors, queue and letters.
         after_death: By default, a dead-lettered event blocks its stream. With "continue", later events are applied,
-            and recovering the event requires `commutative` or `rewind`.
+            and recovering the event requires `commutative`, `rewind` or `reset`.
         commutative: Events may be applied in any order.
         rewind: A function that takes a stream ID and deletes the perspective's data for that stream. It is called
             before the stream's events are applied again, by a recovery or a rebuild.
+        reset: A function that deletes all of the perspective's data. Only `manage.py queues rebuild` calls it.
+
+    Raises:
+        InvalidSetting: An argument is invalid.
+        InvalidDeclaration: The arguments contradict each other, or another perspective uses one of the names.
+        HandlerConflict: The perspective already has another function.
     """
+    if isinstance(former_names, str):
+        raise InvalidSetting("former_names", former_names, "a list of names")
 
     def register(function: HandlerFunction) -> HandlerFunction:
         handler = Handler(
@@ -289,11 +415,36 @@ def projects(
             concurrency=concurrency,
             after_death=_parse_after_death(after_death),
         )
-        projection = Projection(handler=handler, event_types=event_types, commutative=commutative, rewind=rewind)
+        projection = Projection(
+            handler=handler,
+            event_types=event_types,
+            commutative=commutative,
+            rewind=rewind,
+            reset=reset,
+            independent_streams=independent_streams,
+            start=start,
+            former_names=tuple(former_names),
+        )
         registry.add_projection(projection)
         return function
 
     return register
+
+
+def rename_type(former_name: str, name: str) -> None:
+    """Declare that a message or event type has a new name. Call it in a `handlers` module.
+
+    Handlers, hooks and projections then receive the messages of both names. Handlers and projections see the name that
+    they registered as `message.type`. The rename is stored, so it also applies to a build that is rolled back.
+
+    Raises:
+        InvalidSetting: A name is invalid.
+        InvalidDeclaration: The former name already has another new name, or the renames form a cycle.
+        HandlerConflict: The two names have different handlers.
+    """
+    _check_name("former name", former_name, MAX_NAME_LENGTH)
+    _check_name("type", name, MAX_NAME_LENGTH)
+    registry.add_rename(former_name, name)
 
 
 def _check_name(label: str, value: object, max_length: int) -> None:

@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 from typing import NamedTuple
+from uuid import UUID
 
 INBOX, OUTBOX, PERSPECTIVES = "wh_inbox", "wh_outbox", "wh_perspective_events"
 BROKER = "broker"
@@ -10,6 +11,8 @@ SOURCES = (INBOX, OUTBOX, PERSPECTIVES)
 
 STOPPED_UNTIL = datetime(9000, 1, 1, tzinfo=UTC)
 """The due time of a message that an operator has stopped."""
+ALL_STREAMS = UUID("ffffffff-ffff-ffff-ffff-ffffffffffff")
+"""The `stream_id` under which a sequential perspective queues, blocks and dead-letters the events of every stream."""
 SHORT_NAMES = {INBOX: "inbox", OUTBOX: "outbox", PERSPECTIVES: "perspectives"}
 """The names of the sources in settings and on the command line."""
 

@@ -25,7 +25,7 @@ from queues.core.outcomes import (
     is_exhausted,
 )
 from queues.core.registry import AfterDeath, Handler
-from queues.core.sources import OUTBOX, PERSPECTIVES
+from queues.core.sources import OUTBOX
 from queues.masking.text import mentions_secret
 from queues.store.bodies import Body
 from queues.store.claims import ClaimedMessage, Lease
@@ -94,18 +94,6 @@ class Delivery:
     def is_exhausted(self) -> bool:
         """True if the message had used all its attempts before this claim."""
         return is_exhausted(attempts_used(self.row.attempts, self.row.delays, self.releases), self.limits)
-
-    @property
-    def blocks_stream(self) -> bool:
-        """True if later messages of the stream must wait once this one is dead-lettered."""
-        source = self.lease.queue.source
-        if self.row.stream_id is None:
-            return False
-        if source == OUTBOX:
-            return any(fnmatchcase(self.row.message_type, pattern) for pattern in conf().hold_outbox_types)
-        if self.handler is None:
-            return source == PERSPECTIVES
-        return self.handler.after_death is AfterDeath.HOLD
 
     def check_for_secrets(self, body: Body | None) -> None:
         """Take a quick look at the body of a failed message, which usually saves reading it again to mask the error."""
@@ -239,6 +227,17 @@ class Result:
     may_be_outage: bool = False
 
     @property
+    def blocks_stream(self) -> bool:
+        """True if later messages of the stream must wait once this one is dead-lettered."""
+        row, handler = self.delivery.row, self.delivery.handler
+        if row.stream_id is None:
+            return False
+        if self.delivery.lease.queue.source == OUTBOX:
+            return any(fnmatchcase(row.message_type, pattern) for pattern in conf().hold_outbox_types)
+        # Only the missing code could say that order does not matter.
+        return handler is None or self.cause is Cause.NO_HANDLER or handler.after_death is AfterDeath.HOLD
+
+    @property
     def lets_stream_continue(self) -> bool:
         """True if the next message of the stream may run once this result is recorded."""
-        return self.kind is OutcomeKind.SUCCESS or (self.cause is not None and not self.delivery.blocks_stream)
+        return self.kind is OutcomeKind.SUCCESS or (self.cause is not None and not self.blocks_stream)

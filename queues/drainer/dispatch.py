@@ -14,11 +14,12 @@ from queues.core.calling import call
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.messages import Message, MessageMeta
-from queues.core.outcomes import Cause, FailureReason, OutcomeKind
+from queues.core.outcomes import Cause, FailureReason, OutcomeKind, Skipped
 from queues.core.payloads import decode_payload, read_metadata
 from queues.core.registry import Handler, registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, Queue
 from queues.drainer.delivery import Delivery, Result
+from queues.models import PerspectiveSubscription
 from queues.store import claims
 from queues.store.bodies import Body, load_bodies
 from queues.store.claims import ClaimedMessage, ClaimKind
@@ -29,9 +30,9 @@ MAX_UNHANDLED_LANES = 20
 
 
 def get_queues(source: str) -> list[Queue]:
-    """Return the queues of a source that this process drains. Each registered perspective is a queue."""
+    """Return the queues of a source that this process drains. Each subscribed perspective is a queue."""
     if source == PERSPECTIVES:
-        return [Queue(source, projection.perspective) for projection in registry.projections()]
+        return [Queue(source, key) for key in registry.perspective_keys.values()]
     return [Queue(source)]
 
 
@@ -101,7 +102,7 @@ def prepare(delivery: Delivery) -> Callable[[], object] | Result:
             return partial(handler.function, _build_outgoing_message(row, body))
         if queue.perspective:
             return _prepare_event(delivery, queue.perspective, body)
-        message = _build_message(delivery, body)
+        message = _build_message(delivery, body, handler.type)
         argument = hooks.parse_dead_letter(message) if handler.hook_for else message
         return _with_tracing(partial(call, handler.function, argument), message)
     except PayloadUnreadable as error:
@@ -113,9 +114,12 @@ def _prepare_event(delivery: Delivery, perspective: str, body: Body) -> Callable
     if event_type is None:
         return _reject(delivery, Cause.UNREADABLE, f"The event {body.event_id} is not in the event store.")
     projection = registry.projection(perspective)
-    if projection and event_type in projection.event_types:
-        event = _build_message(delivery, body)
-        return _with_tracing(partial(perspectives.apply, projection, event), event)
+    applied_types = registry.with_other_names(projection.event_types) if projection else {}
+    if projection and event_type in applied_types:
+        event = _build_message(delivery, body, applied_types[event_type])
+        return _with_tracing(partial(perspectives.apply, projection, perspective, event), event)
+    if not PerspectiveSubscription.objects.filter(perspective_name=perspective, event_type=event_type).exists():
+        return partial(Skipped, f"The perspective no longer subscribes to {event_type}.")
     # Another build has subscribed the perspective to this type, as happens during a rolling deploy.
     is_recent = body.waited.total_seconds() < conf().unhandled_grace_seconds
     if is_recent or event_type in heartbeat.get_handled_types(perspective):
@@ -166,12 +170,12 @@ def _exhausted(delivery: Delivery, body: Body) -> Result:
     return result
 
 
-def _build_message(delivery: Delivery, body: Body) -> Message:
+def _build_message(delivery: Delivery, body: Body, message_type: str) -> Message:
     row, limits = delivery.row, conf().payload_limits()
     metadata = read_metadata(body.metadata, limits.max_depth)
     return Message(
         id=body.event_id or row.message_id,
-        type=body.message_type or row.message_type,
+        type=message_type,
         payload=decode_payload(body.event_data, body.envelope_raw, limits=limits),
         headers=metadata.get("headers") or {},
         raw=body.envelope_raw,
@@ -182,7 +186,7 @@ def _build_message(delivery: Delivery, body: Body) -> Message:
             source=delivery.lease.queue.source,
             position=row.position,
             stream=metadata.get("stream"),
-            stream_id=row.stream_id,
+            stream_id=body.stream_id or row.stream_id,
             sent_at=body.sent_at,
             max_attempts=delivery.limits.max_attempts,
             dead_letter_id=row.dead_letter_id,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from django.db import Error, connection
 
-from queues import circuits, heartbeat, hooks, perspectives
+from queues import circuits, heartbeat, hooks, perspectives, renames
 from queues.conf import conf
 from queues.core import tuning
 from queues.core.outcomes import OutcomeKind
@@ -29,6 +29,7 @@ from queues.drainer.execute import JobRunner
 from queues.drainer.lanes import Lane
 from queues.drainer.threads import Threads, get_threads
 from queues.logs import get_logger
+from queues.perspectives import catch_up
 from queues.store import claims, counters
 from queues.store.workers import RunningMessage
 
@@ -75,6 +76,7 @@ def drain(
     seconds: float | None = None,
     should_stop: Callable[[], bool] = lambda: False,
     on_backlog: Callable[[str], object] = lambda _source: None,
+    only: Queue | None = None,
 ) -> DrainReport:
     """Deliver messages on worker threads until none is due. Exits the process if a handler is stuck.
 
@@ -83,6 +85,7 @@ def drain(
         seconds: Stop claiming after this time. None means no limit.
         should_stop: Once it returns True, running handlers finish and the other claimed messages are released.
         on_backlog: Called with a source, at most once a second, if more of it is due than this process can start.
+        only: Leave the other queues of these sources alone.
 
     Raises:
         ValueError: A source is unknown.
@@ -95,7 +98,10 @@ def drain(
             threads.connect()
             _prepare(sources)
             with open_journal(conf().journal_dir, heartbeat.get_instance_id()) as directory:
-                return ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog).run()
+                state = ThreadedDrain(sources, directory, should_stop, threads, seconds, on_backlog)
+                if only:
+                    state.queues = [only]
+                return state.run()
         except Error:
             threads.disconnect()
             raise
@@ -140,6 +146,8 @@ def _prepare(sources: Sequence[str]) -> None:
     recover_crashed_drains()
     if PERSPECTIVES in sources:
         perspectives.subscribe()
+    else:
+        renames.synchronize()
     if INBOX in sources:
         hooks.subscribe()
 
@@ -153,6 +161,8 @@ class Drain:
         self.journal_directory = journal_directory
         self.should_stop = should_stop
         self.lanes: dict[tuple[Queue, str], Lane] = {}
+        self.prepared: set[Queue] = set()
+        """The perspectives whose catch-up, if they have one, needs no step before the next full poll."""
         self.claims: set[Claim] = set()
         self.finished: deque[Job] = deque()
         self.uncollected: dict[Claim, list[Job]] = defaultdict(list)
@@ -167,7 +177,8 @@ class Drain:
         Each poll first admits a batch of new and changed streams, which makes them claimable. More may remain.
         A full poll also finds message types that no worker handles, and makes each lane look at its oldest rows again.
         """
-        has_more = claims.admit_streams(queue)
+        has_more = self.advance_catch_up(queue, full=full)
+        has_more |= claims.admit_streams(queue)
         due = claims.find_due_lanes(queue, dispatch.get_lane_names(queue))
         if full and queue.source == INBOX:
             due |= dispatch.find_unhandled_lanes(queue)
@@ -178,6 +189,17 @@ class Drain:
             lane.due.extendleft([kind for kind in kinds if kind not in lane.due])
             if full:
                 lane.last_claimed = None
+        return has_more
+
+    def advance_catch_up(self, queue: Queue, *, full: bool) -> bool:
+        """Take a step of a perspective's catch-up, if it has one. Return True if another step can follow at once."""
+        if not queue.perspective or (not full and queue in self.prepared):
+            return False
+        has_more = catch_up.advance(queue.perspective)
+        if has_more:
+            self.prepared.discard(queue)
+        else:
+            self.prepared.add(queue)
         return has_more
 
     def claim(self, lane: Lane, *, limit: int, per_stream: int) -> list[Job]:
@@ -282,6 +304,8 @@ class ThreadedDrain(Drain):
         self.overdue_counts: Counter[Lane] = Counter()
         self.exit_at = math.inf
         """While a handler is overdue, the time at which the process exits even if others are still running."""
+        self.queues_to_poll: list[Queue] = []
+        self.is_full_poll = False
         self.poll_timer = Timer(POLL_SECONDS)
         self.full_poll_timer = Timer(1)
         self.backlog_timer = Timer(1, first=POLL_SECONDS)
@@ -298,8 +322,7 @@ class ThreadedDrain(Drain):
 
     def run(self) -> DrainReport:
         # A wake-up is usually for the first queue. Start on it before spending time on the others.
-        queues_to_poll = self.queues[:1]
-        is_full_poll = False
+        self.queues_to_poll = self.queues[:1]
         while True:
             self.worker_exited.clear()
             try:
@@ -313,14 +336,10 @@ class ThreadedDrain(Drain):
                 if is_idle and (self.is_stopping() or time.monotonic() >= self.ends_at):
                     self.report.more = True
                     break
-                if not queues_to_poll:
-                    is_exhausted = is_idle and not any(lane.due for lane in self.lanes.values())
-                    is_full_poll = is_exhausted or self.full_poll_timer.is_due()
-                    queues_to_poll = self.queues if is_full_poll or self.poll_timer.is_due() else []
-                queues_to_poll = [queue for queue in queues_to_poll if self.poll(queue, full=is_full_poll)]
+                self.poll_queues(is_idle=is_idle)
                 self.resume()
                 self.schedule()
-                if is_idle and is_full_poll and not queues_to_poll and not self.claims:
+                if is_idle and self.is_full_poll and not self.queues_to_poll and not self.claims:
                     break
                 self.run_periodic_work()
             except Exception as error:
@@ -338,6 +357,13 @@ class ThreadedDrain(Drain):
             counters.roll_up(limit=counters.ROLL_UP_BATCH_SIZE)
             log.info("drained", **{str(kind): count for kind, count in self.report.counts.items()})
         return self.report
+
+    def poll_queues(self, *, is_idle: bool) -> None:
+        """Poll the queues that need another poll, or all of them if that is due."""
+        is_exhausted = is_idle and not self.queues_to_poll and not any(lane.due for lane in self.lanes.values())
+        self.is_full_poll = is_exhausted or self.full_poll_timer.is_due()
+        queues = self.queues if self.is_full_poll or self.poll_timer.is_due() else self.queues_to_poll
+        self.queues_to_poll = [queue for queue in queues if self.poll(queue, full=self.is_full_poll)]
 
     def fail(self, error: BaseException) -> None:
         """Stop claiming. Unless it can resume, the loop raises the error when the running handlers have finished."""

@@ -152,7 +152,7 @@ def _move_to_dead_letters(store: DeadLetterStore, result: Result) -> None:
         instance_id=heartbeat.get_instance_id(),
         generation=conf().generation,
         lease_token=delivery.lease.token,
-        blocks_stream=delivery.blocks_stream,
+        blocks_stream=result.blocks_stream,
         may_have_secrets=delivery.may_have_secrets,
         is_outcome_unknown=delivery.runs_once and result.reason is FailureReason.LEASE_EXPIRED,
     )

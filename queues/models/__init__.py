@@ -7,11 +7,16 @@ some columns that this package stores and restores but does not use.
 from queues.models.controls import CircuitState, Destination, PauseKind, SourcePause
 from queues.models.counters import CounterDelta, CounterTotal
 from queues.models.events import (
+    DeadEvent,
     DeadLetterSubscription,
     PendingRebuild,
+    Perspective,
     PerspectiveCursor,
     PerspectiveSubscription,
+    RebuildReason,
+    Stage,
     StoredEvent,
+    TypeRename,
 )
 from queues.models.messages import InboxMessage, OutboxMessage, PayloadRow, PerspectiveEvent, Source, WorkRow
 from queues.models.records import DeliveryLogEntry, SeenMessage, ServiceInstance
@@ -23,6 +28,7 @@ __all__ = [
     "CircuitState",
     "CounterDelta",
     "CounterTotal",
+    "DeadEvent",
     "DeadLetterSubscription",
     "DeliveryLogEntry",
     "Destination",
@@ -33,15 +39,19 @@ __all__ = [
     "PayloadRow",
     "PendingRebuild",
     "PendingWakeup",
+    "Perspective",
     "PerspectiveCursor",
     "PerspectiveEvent",
     "PerspectiveSubscription",
+    "RebuildReason",
     "SeenMessage",
     "ServiceInstance",
     "Source",
     "SourcePause",
+    "Stage",
     "StoredEvent",
     "Stream",
     "StreamBlock",
+    "TypeRename",
     "WorkRow",
 ]

@@ -200,4 +200,10 @@ class PerspectiveEvent(WorkRow):
                 fields=["perspective_name", "stream_id", "position"],
                 condition=Q(processed_at=None),
             ),
+            # For the progress of a catch-up.
+            models.Index(
+                name="wh_perspective_catch_up",
+                fields=["perspective_name"],
+                condition=Q(processed_at=None, position__lt=0),
+            ),
         ]

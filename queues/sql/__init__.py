@@ -13,6 +13,7 @@ from typing import Any
 from django.db.migrations import RunSQL
 
 from queues.core.outcomes import FailureReason
+from queues.core.sources import ALL_STREAMS
 
 SQL_DIR = Path(__file__).parent
 # In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
@@ -26,6 +27,7 @@ FILES = [
     "claim.sql",
     "outcomes.sql",
     "events.sql",
+    "perspectives.sql",
     "controls.sql",
     "stats.sql",
     "circuits.sql",
@@ -90,7 +92,12 @@ def name_constants(*enums: type[IntEnum]) -> dict[str, str]:
     return {f"{enum.__name__}.{member.name}": str(member.value) for enum in enums for member in enum}
 
 
-CONSTANTS = name_constants(FailureReason)
+CONSTANTS = {
+    **name_constants(FailureReason),
+    "all_streams": f"'{ALL_STREAMS}'::uuid",
+    # For functions that only look up rows by key. Their plans are good at any table size, so they are made once.
+    "by_key": " SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off",
+}
 
 
 class RunPostgreSQL(RunSQL):

@@ -125,7 +125,8 @@ BEGIN
 END $$;
 
 -- Returns how many of p_limit messages may be claimed from a lane: none while it is paused or its circuit is open, and
--- one if it is time to probe the circuit. No other drainer then probes it for p_lease. Locks: the circuit.
+-- one if it is time to probe the circuit. No other drainer then probes it for p_lease. A perspective must be running.
+-- Locks: the circuit, or the perspective so that it keeps running until the claim has committed.
 CREATE FUNCTION queues_claim_limit_{{work}}(p_lane text, p_limit integer, p_lease interval) RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -136,6 +137,12 @@ BEGIN
          WHERE p.source = '{{work}}' AND (p.kind = 'source' OR p.value = p_lane) AND (p.until IS NULL OR p.until > v_now)
     ) THEN
         RETURN 0;
+    END IF;
+    IF '{{work}}' = 'wh_perspective_events' THEN
+        PERFORM FROM queues_perspectives p WHERE p.key = p_lane AND p.stage = 'running' FOR KEY SHARE SKIP LOCKED;
+        IF NOT FOUND AND EXISTS (SELECT FROM queues_perspectives p WHERE p.key = p_lane) THEN
+            RETURN 0;
+        END IF;
     END IF;
     IF '{{work}}' <> 'wh_outbox' OR NOT EXISTS (SELECT FROM queues_circuits WHERE name = p_lane AND state <> 'closed') THEN
         RETURN p_limit;

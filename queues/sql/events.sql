@@ -1,29 +1,50 @@
 -- The event store: appending events and queueing them for perspectives.
 
--- Queues each inserted event for the perspectives that subscribe to its type, in version order.
+-- Returns the stream in which a perspective queues the events of the stream p_stream_id.
+CREATE FUNCTION queues_queue_stream(p_is_sequential boolean, p_stream_id uuid) RETURNS uuid
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT CASE WHEN p_is_sequential THEN {{all_streams}} ELSE p_stream_id END
+$$;
+
+-- Queues each inserted event for the perspectives that subscribe to its type, in the order of their positions.
 --
 -- Rejects an event unless the previous version is committed or belongs to the same transaction. Otherwise a
 -- perspective could apply version 2 first and then never apply version 1. Sequential scans are disabled because the
 -- session caches the plan, which may have been made while the event store was empty.
 CREATE FUNCTION queues_enqueue_perspective_events() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
-    v_gap record;
+    v_early record;
+    v_event_id uuid;
+    v_was_reordered boolean := false;
 BEGIN
-    SELECT e.stream_id, e.version INTO v_gap FROM appended e
-     WHERE e.version > 1
-       AND (SELECT true FROM wh_event_store p WHERE p.stream_id = e.stream_id AND p.version = e.version - 1) IS NULL
+    SELECT e.stream_id, e.version, e.previous_position INTO v_early
+      FROM (SELECT a.stream_id, a.version, a.position, (
+                   SELECT p.position FROM wh_event_store p
+                    WHERE p.stream_id = a.stream_id AND p.version = a.version - 1) AS previous_position
+              FROM appended a WHERE a.version > 1 OFFSET 0) e
+     WHERE (e.previous_position < e.position) IS NOT TRUE
+     ORDER BY e.previous_position NULLS FIRST
      LIMIT 1;
-    IF FOUND THEN
+    IF FOUND AND v_early.previous_position IS NULL THEN
         RAISE check_violation USING
             MESSAGE = format('cannot append version %s to stream %s: version %s is missing or not committed',
-                             v_gap.version, v_gap.stream_id, v_gap.version - 1),
+                             v_early.version, v_early.stream_id, v_early.version - 1),
             HINT = 'Append the events of a stream in order, starting at version 1.';
+    ELSIF FOUND THEN
+        -- The statement listed a stream's versions out of order. Positions must follow versions.
+        v_was_reordered := true;
+        FOR v_event_id IN SELECT a.event_id FROM appended a ORDER BY a.version, a.position LOOP
+            UPDATE wh_event_store e SET position = DEFAULT WHERE e.event_id = v_event_id;
+        END LOOP;
     END IF;
     INSERT INTO wh_perspective_events (event_work_id, stream_id, perspective_name, event_id, envelope_bytes)
-    SELECT gen_random_uuid(), e.stream_id, s.perspective_name, e.event_id,
+    SELECT gen_random_uuid(), queues_queue_stream(p.is_sequential, e.stream_id), s.perspective_name, e.event_id,
            coalesce(e.envelope_bytes, pg_column_size(e.event_data))
-      FROM appended e JOIN queues_perspective_subscriptions s ON s.event_type = e.event_type
-     ORDER BY e.stream_id, e.version
+      FROM appended e
+      JOIN queues_perspective_subscriptions s ON s.event_type = e.event_type
+      LEFT JOIN queues_perspectives p ON p.key = s.perspective_name
+     WHERE p.stage IS DISTINCT FROM 'retired'
+     ORDER BY CASE WHEN v_was_reordered THEN e.version END, e.position
     ON CONFLICT (stream_id, perspective_name, event_id) DO NOTHING;
     RETURN NULL;
 END $$;

@@ -16,7 +16,7 @@ class Body(NamedTuple):
     Attributes:
         message_type: None if a perspective's row refers to an event that is not in the event store.
         waited: How long an event has been queued, or how long an outbox message has waited for its destination.
-        event_id, version: Set for events.
+        event_id, stream_id, version: Set for events. A sequential perspective queues them under another stream ID.
         destination, scope, is_event, flags: Set for outbox messages.
         recovery: Set for a recovered outbox message.
     """
@@ -30,6 +30,7 @@ class Body(NamedTuple):
     message_type: str | None
     waited: timedelta = timedelta(0)
     event_id: UUID | None = None
+    stream_id: UUID | None = None
     version: int | None = None
     destination: str | None = None
     scope: str | None = None
@@ -56,7 +57,8 @@ _QUERIES = {
         SELECT w.position, coalesce(e.event_data::text, '') AS event_data,
                coalesce(e.metadata::text, '{}') AS metadata, e.envelope_raw,
                coalesce(e.created_at, w.created_at) AS sent_at, w.error, w.failure_detail::text,
-               e.event_type AS message_type, clock_timestamp() - w.created_at AS waited, w.event_id, e.version
+               e.event_type AS message_type, clock_timestamp() - w.created_at AS waited,
+               w.event_id, e.stream_id, e.version
           FROM wh_perspective_events w LEFT JOIN wh_event_store e ON e.event_id = w.event_id
          WHERE w.event_work_id = ANY ((SELECT %s)::uuid[])
     """,

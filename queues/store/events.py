@@ -1,7 +1,9 @@
 """Database access for the event store and the perspectives' cursors."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from uuid import UUID
+
+from django.db.models import QuerySet
 
 from queues.db import execute, fetch_all, fetch_value
 from queues.models import StoredEvent
@@ -27,31 +29,28 @@ def append(row: MessageRow, expected_version: int | None) -> tuple[str, int]:
     return result, version
 
 
-def iter_events(stream_id: UUID, event_types: Sequence[str], *, up_to: int) -> Iterator[StoredEvent]:
-    """Yield a stream's events of the given types in order, up to and including a version."""
-    events = StoredEvent.objects.filter(stream_id=stream_id, event_type__in=event_types, version__lte=up_to)
+def iter_events(events: QuerySet[StoredEvent]) -> Iterator[StoredEvent]:
+    """Yield events of one stream in order."""
     last_version = 0
     while page := list(events.filter(version__gt=last_version).order_by("version")[:PAGE_SIZE]):
         yield from page
         last_version = page[-1].version
 
 
-def try_lock_for_apply(perspective: str, stream_id: UUID) -> bool:
-    """Prevent a rebuild of the stream until the transaction ends. Return False if one is in progress.
+def next_position() -> int:
+    """Return a position after that of every event so far, committed or not, and before that of every later event."""
+    return int(fetch_value("SELECT nextval(pg_get_serial_sequence('wh_event_store', 'position'))"))
 
-    The lock is shared, so a frozen drainer whose lease has expired does not block the drainer that takes over.
-    """
-    sql = "SELECT pg_try_advisory_xact_lock_shared(hashtextextended(%s, 0))"
-    return bool(fetch_value(sql, [_lock_name(perspective, stream_id)]))
+
+def start_applying(perspective: str, stream_id: UUID) -> int | None:
+    """Prevent a rebuild until the transaction ends, and return the cursor's version. Return None during a rebuild."""
+    version: int | None = fetch_value("SELECT queues_start_applying(%s, %s)", [perspective, stream_id])
+    return version
 
 
 def lock_for_rebuild(perspective: str, stream_id: UUID) -> None:
-    """Wait for drainers that are applying the stream's events, then exclude them until the transaction ends."""
-    execute("SELECT pg_advisory_xact_lock(hashtextextended(%s, 0))", [_lock_name(perspective, stream_id)])
-
-
-def _lock_name(perspective: str, stream_id: UUID) -> str:
-    return f"queues.perspective:{perspective}:{stream_id}"
+    """Wait for drainers that apply the events of a stream, or ALL_STREAMS. Exclude them until the transaction ends."""
+    execute("SELECT pg_advisory_xact_lock(queues_rebuild_lock(%s, %s))", [perspective, stream_id])
 
 
 def get_cursor_version(perspective: str, stream_id: UUID) -> int:
@@ -84,14 +83,37 @@ def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, posi
     return bool(fetch_value(sql, [perspective, stream_id, versions.start, versions.stop, position]))
 
 
-def get_appending_transactions() -> set[str]:
-    """Return the virtual ids of other sessions' open transactions that have written to the event store."""
+def has_applied(perspective: str, event_type: str, *, after: int) -> bool:
+    """Return True if the perspective's cursors have passed an event of a type, after a position, that is not dead."""
+    sql = "SELECT true FROM queues_list_events(%s, %s, %s, %s, NULL) WHERE is_passed AND NOT is_dead LIMIT 1"
+    return bool(fetch_value(sql, [perspective, event_type, after, next_position()]))
+
+
+def has_unqueued(perspective: str, event_type: str, *, after: int, end: int) -> bool:
+    """Return True if an event of a type, in a range of positions, is neither queued for the perspective nor dead."""
+    sql = "SELECT true FROM queues_list_events(%s, %s, %s, %s, NULL) WHERE NOT (is_queued OR is_dead) LIMIT 1"
+    return bool(fetch_value(sql, [perspective, event_type, after, end]))
+
+
+def get_appending_transactions(*, include_snapshots: bool) -> set[str]:
+    """Return the virtual ids of other sessions' open transactions that have written to the event store.
+
+    Args:
+        include_snapshots: Also return those that hold a snapshot and could still write. Under REPEATABLE READ, their
+            appends would not see a subscription that was stored after the snapshot.
+    """
+    execute("SELECT pg_stat_clear_snapshot()")
     rows = fetch_all(
         """
         SELECT virtualtransaction FROM pg_locks
-         WHERE relation = 'wh_event_store'::regclass AND mode = 'RowExclusiveLock'
-           AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-           AND pid IS DISTINCT FROM pg_backend_pid()
-        """
+         WHERE pid IS DISTINCT FROM pg_backend_pid()
+           AND (relation = 'wh_event_store'::regclass AND mode = 'RowExclusiveLock'
+                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                OR %s AND pid IN (
+                    SELECT pid FROM pg_stat_activity
+                     WHERE datname = current_database() AND backend_xmin IS NOT NULL AND application_name <> 'pg_dump'
+                       AND has_any_column_privilege(usesysid, 'wh_event_store', 'INSERT')))
+        """,
+        [include_snapshots],
     )
-    return {transaction_id for (transaction_id,) in rows}
+    return {row.virtualtransaction for row in rows}

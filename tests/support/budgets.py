@@ -45,6 +45,8 @@ _BUDGETS = (
     "deadletters.tasks.SCAN_SECONDS",
     "deadletters.tasks.SCAN_STEP_SECONDS",
     "queues.core.tuning.RELEASE_UNSTARTED_SECONDS",
+    "queues.management.subcommands.rebuild.PATIENCE_SECONDS",
+    "queues.perspectives.catch_up.LOCK_TIMEOUT_SECONDS",
 )
 
 

@@ -1,5 +1,6 @@
 """`manage.py queues rebuild PERSPECTIVE`: apply the stored events to a perspective again."""
 
+import time
 import traceback
 from argparse import ArgumentParser
 from collections.abc import Iterable
@@ -7,52 +8,159 @@ from typing import Any
 from uuid import UUID
 
 from django.core.management.base import BaseCommand, CommandError
+from django.db import OperationalError
 from tqdm import tqdm
 
-from queues import rebuild
+from queues import heartbeat
 from queues.core.messages import stream_uuid
-from queues.core.registry import Projection, registry
+from queues.core.registry import registry
+from queues.core.sources import PERSPECTIVES
+from queues.drainer import drain
+from queues.drainer.threads import close_threads
 from queues.masking.text import mask_text
-from queues.models import PendingRebuild, StoredEvent
+from queues.models import Perspective, Stage, StoredEvent, StreamBlock
+from queues.perspectives import catch_up, rebuild, subscribe
+from queues.perspectives.rebuild import RebuildError
+
+PATIENCE_SECONDS = 60
+"""How long the command waits without any progress, before it leaves the rest to the workers."""
+POLL_SECONDS = 0.1
 
 
 class Command(BaseCommand):
-    help = "Rebuild a perspective from the event store, or backfill a new one. Run it again to resume."
+    help = (
+        "Rebuild a perspective from the event store. The build that started a rebuild resumes it; another starts over."
+    )
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("perspective", help="the name passed to @projects")
         scope = parser.add_mutually_exclusive_group()
         scope.add_argument("--stream", action="extend", nargs="+", help="rebuild only these streams (names or ids)")
-        scope.add_argument("--restart", action="store_true", help="start over instead of resuming a previous rebuild")
+        scope.add_argument("--restart", action="store_true", help="start over, even if this build could resume")
+        scope.add_argument("--resume", action="store_true", help="resume, even if another build started the rebuild")
 
     def handle(self, *args: Any, **options: Any) -> None:
         name = options["perspective"]
+        subscribe()
         projection = registry.projection(name)
-        if projection is None:
-            choices = ", ".join(registered.perspective for registered in registry.projections()) or "none"
+        if projection is None or projection.perspective not in registry.perspective_keys:
+            choices = ", ".join(registry.perspective_keys) or "none"
             raise CommandError(f"Unknown perspective {name!r}. Registered perspectives: {choices}.")
+        self.projection, self.key, self.options = projection, registry.perspective_keys[projection.perspective], options
         try:
-            rebuild.subscribe_and_wait()
-        except rebuild.RebuildError as error:
-            raise CommandError(str(error)) from error
+            self._choose_and_rebuild()
+        except (RebuildError, OperationalError) as error:
+            raise CommandError(mask_text(str(error))) from error
 
-        if options["stream"]:
-            stream_ids = {_resolve_stream(stream) for stream in options["stream"]}
-            self._rebuild(projection, sorted(stream_ids), total=len(stream_ids))
-            return
-        pending = PendingRebuild.objects.filter(perspective_name=name)
-        if pending.exists() and not options["restart"]:
-            self.stdout.write("Resuming an unfinished rebuild. Use --restart to rebuild every stream.")
+    def _choose_and_rebuild(self) -> None:
+        projection, perspective = self.projection, self._wait_until_running()
+        rebuild.check_build(projection, perspective)
+        can_backfill = perspective.pending_rebuilds.exists() or not perspective.cursors.exists()
+        if self.options["stream"]:
+            if perspective.is_sequential or projection.reset:
+                raise CommandError(f"{projection.perspective} can only be rebuilt as a whole. Remove --stream.")
+            stream_ids = {_resolve_stream(stream) for stream in self.options["stream"]}
+            self._rebuild_streams(sorted(stream_ids), total=len(stream_ids))
+        elif projection.reset:
+            is_unfinished = bool(perspective.reset_by) and perspective.catch_up_events.exists()
+            if not self._should_resume(perspective, perspective.reset_by, is_unfinished=is_unfinished):
+                rebuild.reset(projection, self.key)
+            self._catch_up()
+        elif perspective.catch_up_events.exists() and not projection.rewind and not perspective.rebuild_reason:
+            self.stdout.write("The perspective is catching up. Nothing is reset.")
+            self._catch_up()
+        elif projection.is_sequential or not (projection.rewind or can_backfill):
+            option = "reset" if projection.is_sequential else "rewind"
+            raise CommandError(f"Pass {option}= to @projects, so that a rebuild can delete the existing data first.")
         else:
-            rebuild.mark_all_pending(projection)
-        self._rebuild(projection, rebuild.iter_pending(name), total=pending.count())
+            self._rebuild_each_stream(perspective)
 
-    def _rebuild(self, projection: Projection, stream_ids: Iterable[UUID], total: int) -> None:
+    def _should_resume(self, perspective: Perspective, started_by: str, *, is_unfinished: bool) -> bool:
+        if self.options["resume"] and not is_unfinished:
+            raise CommandError("There is no unfinished rebuild to resume.")
+        if not is_unfinished or self.options["restart"]:
+            return False
+        if self.options["resume"] or rebuild.can_resume(perspective, started_by):
+            self.stdout.write("Resuming an unfinished rebuild. Use --restart to start over.")
+            return True
+        self.stdout.write("Starting over, because the code may have changed since the unfinished rebuild began.")
+        return False
+
+    def _wait_until_running(self) -> Perspective:
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while True:
+            if catch_up.advance(self.key):
+                deadline = time.monotonic() + PATIENCE_SECONDS
+                continue
+            perspective = Perspective.objects.get(key=self.key)
+            if perspective.stage == Stage.RUNNING:
+                return perspective
+            if perspective.stage == Stage.POSSIBLE_RENAME:
+                raise CommandError(
+                    "This build lacks a stored perspective, which this one may have replaced. Add its name to"
+                    " former_names, or retire it on the Queues page."
+                )
+            if time.monotonic() >= deadline:
+                raise CommandError("The perspective is not running yet. The Queues page shows what it is waiting for.")
+            time.sleep(POLL_SECONDS)
+
+    def _catch_up(self) -> None:
+        """Apply the events of a catch-up, beside any workers. Raise CommandError unless all of them are applied."""
+        perspective = self._wait_until_running()
+        total = remaining = perspective.catch_up_events.count()
+        blocks = StreamBlock.objects.filter(queue=perspective.queue.name, position__lt=0)
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        try:
+            with tqdm(total=total, desc=perspective.name, unit="event", mininterval=1) as progress:
+                while remaining and time.monotonic() < deadline:
+                    drain(PERSPECTIVES, seconds=5, only=perspective.queue)
+                    previous, remaining = remaining, perspective.catch_up_events.count()
+                    progress.update(previous - remaining)
+                    if remaining < previous:
+                        deadline = time.monotonic() + PATIENCE_SECONDS
+                    elif blocks.exists():
+                        break
+                    else:
+                        time.sleep(POLL_SECONDS)
+        finally:
+            heartbeat.report_exit()
+            close_threads()
+        catch_up.advance(self.key)
+        if blocks.exists():
+            raise CommandError(
+                "A dead letter blocks the perspective. Workers continue once it is recovered or given up."
+            )
+        if remaining:
+            raise CommandError(f"{remaining:,} event(s) are left to the workers. The Queues page shows their progress.")
+        self.stdout.write(f"{perspective.name} has caught up.")
+
+    def _rebuild_each_stream(self, perspective: Perspective) -> None:
+        if perspective.is_sequential:
+            rebuild.separate_streams(self.key)
+            perspective = self._wait_until_running()
+        is_unfinished = perspective.pending_rebuilds.exists()
+        must_resume = is_unfinished and not self.projection.rewind  # Finished streams cannot be applied again.
+        if not must_resume and not self._should_resume(
+            perspective, perspective.rewound_by, is_unfinished=is_unfinished
+        ):
+            rebuild.mark_all_pending(self.projection, self.key)
+        try:
+            self._rebuild_streams(rebuild.iter_pending(self.key), total=perspective.pending_rebuilds.count())
+        except CommandError:
+            # The fix for a failure can also concern finished streams, and need not come with a new build name.
+            Perspective.objects.filter(key=self.key).update(rewound_by="")
+            raise
+        finally:
+            rebuild.report_progress(self.key, is_running=False)
+        if perspective.catch_up_events.exists():
+            self._catch_up()
+
+    def _rebuild_streams(self, stream_ids: Iterable[UUID], total: int) -> None:
         """Rebuild each stream, reporting failures without stopping. Raise CommandError at the end if any failed."""
         rebuilt = applied = failed = 0
-        for stream_id in tqdm(stream_ids, total=total, desc=projection.perspective, unit="stream", mininterval=1):
+        for stream_id in tqdm(stream_ids, total=total, desc=self.projection.perspective, unit="stream", mininterval=1):
             try:
-                result = rebuild.rebuild_stream(projection, stream_id)
+                result = rebuild.rebuild_stream(self.projection, self.key, stream_id)
             except Exception as error:  # A projection can raise anything.
                 failed += 1
                 self._warn(stream_id, "failed: " + mask_text("".join(traceback.format_exception_only(error))))
@@ -60,12 +168,16 @@ class Command(BaseCommand):
             rebuilt += 1
             applied += result.applied
             if result.dead_lettered:
-                self._warn(stream_id, f"is missing {result.dead_lettered:,} dead-lettered event(s). Recover them.")
+                self._warn(
+                    stream_id, f"is missing {result.dead_lettered:,} event(s) that are dead-lettered or given up."
+                )
             if result.is_blocked:
                 self._warn(stream_id, "is still blocked by a dead letter. Its later events remain queued.")
         self.stdout.write(f"Rebuilt {rebuilt:,} stream(s) from {applied:,} event(s).")
         if failed:
-            raise CommandError(f"{failed:,} stream(s) failed. Run the command again to retry them.")
+            raise CommandError(
+                f"{failed:,} stream(s) failed. Fix the cause and run the command again. --resume retries only these."
+            )
 
     def _warn(self, stream_id: UUID, message: str) -> None:
         with tqdm.external_write_mode():

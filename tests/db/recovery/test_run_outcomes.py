@@ -13,9 +13,9 @@ from deadletters.models import DeadLetter, Disposition, Occurrence, RecoveryItem
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues import Delay, Terminal, append_event, handles, projects
-from queues.core.dead_letters import ALREADY_APPLIED
 from queues.models import InboxMessage, PerspectiveCursor
 from queues.perspectives import subscribe
+from queues.perspectives.applying import ALREADY_APPLIED
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
 from tests.support.rows import move_with_sql
@@ -216,5 +216,5 @@ def test_already_applied_event_is_skipped(handlers, operator, sql):
     drain("wh_perspective_events")
 
     assert item_counts(run_id) == {"skipped": 1}
-    assert get_item().reason == ALREADY_APPLIED
+    assert get_item().reason == ALREADY_APPLIED.reason
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.HELD

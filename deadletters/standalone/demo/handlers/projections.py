@@ -6,7 +6,7 @@ from deadletters.standalone.demo.models import CustomerBalance, OrderTotal
 from queues import Message, Subject, attributed, projects
 
 
-@projects("order_totals", "shop.OrderPlaced", max_attempts=3)
+@projects("order_totals", "shop.OrderPlaced", independent_streams=True, max_attempts=3)
 def order_totals(message: Message) -> None:
     """Store an order's total. Deliberately fails for gifts, which have none."""
     event = message.payload
@@ -17,7 +17,15 @@ def order_totals(message: Message) -> None:
         )
 
 
-@projects("customer_balances", "shop.PaymentReceived", max_attempts=3)
+@projects(
+    "customer_balances",
+    "shop.PaymentReceived",
+    independent_streams=False,
+    after_death="continue",
+    commutative=True,
+    reset=lambda: CustomerBalance.objects.all().delete(),
+    max_attempts=3,
+)
 def customer_balances(message: Message) -> None:
     """Add a payment to the customer's balance."""
     event = message.payload

@@ -9,12 +9,13 @@ from django.db import OperationalError, connection, transaction
 
 from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter
-from queues import Terminal, append_event, projects, rebuild
+from queues import Terminal, append_event, projects
+from queues.conf import UNVERSIONED
 from queues.core.messages import stream_uuid
 from queues.core.outcomes import OutcomeKind
 from queues.core.sources import PERSPECTIVES
 from queues.models import PendingRebuild, PerspectiveSubscription
-from queues.perspectives import subscribe
+from queues.perspectives import rebuild, subscribe
 from tests.support.draining import drain
 from tests.support.locking import run_concurrently
 from tests.support.projecting import append_events, get_cursor
@@ -75,7 +76,7 @@ def run_rebuild(*args):
 
 
 def test_rebuild_repairs_every_stream(ledger, sql, capsys, monkeypatch):
-    monkeypatch.setattr("queues.rebuild.PAGE_SIZE", 1)
+    monkeypatch.setattr("queues.perspectives.rebuild.PAGE_SIZE", 1)
     monkeypatch.setattr("queues.store.events.PAGE_SIZE", 2)
     ledger.populate("a", "b")
     sql("UPDATE test_ledger SET version = 0")
@@ -152,7 +153,7 @@ def test_backfill_after_a_queued_event_stays_pending(ledger):
     assert ledger.versions() == [1, 2, 3, 4, 5]
 
 
-@pytest.mark.parametrize(("args", "rebuilt"), [([], "a"), (["--restart"], "ab")])
+@pytest.mark.parametrize(("args", "rebuilt"), [([], "ab"), (["--resume"], "a"), (["--restart"], "ab")])
 def test_failed_stream_keeps_its_state_and_is_retried(ledger, capsys, args, rebuilt):
     ledger.populate("a", "b")
     ledger.fail_once("a", 2)
@@ -167,11 +168,19 @@ def test_failed_stream_keeps_its_state_and_is_retried(ledger, capsys, args, rebu
     assert set(ledger.rewound) == {stream_uuid(stream) for stream in rebuilt}
 
 
-def test_backfill_resumes_after_a_crash(ledger):
+@pytest.mark.parametrize(
+    ("first_build", "second_build", "args", "resumes"),
+    [
+        ("1", "1", [], True),
+        ("1", "2", [], False),
+        ("1", "2", ["--resume"], True),
+        (UNVERSIONED, UNVERSIONED, [], False),
+    ],
+)
+def test_only_the_same_build_resumes_unasked(ledger, sql, configure, first_build, second_build, args, resumes):
     streams = sorted(uuid4() for _ in range(3))
-    for stream in streams:
-        append_events(stream, 3)
-    ledger.register(rewind=None)
+    ledger.populate(*streams)
+    sql("DELETE FROM test_ledger")
 
     def crash(message):
         if (message.meta.stream_id, message.meta.version) == (streams[1], 2):
@@ -179,12 +188,16 @@ def test_backfill_resumes_after_a_crash(ledger):
             raise SystemExit
 
     ledger.side_effect = crash
+    configure(GENERATION=first_build)
     with pytest.raises(SystemExit):
         run_rebuild()
     assert [ledger.versions(stream) for stream in streams] == [[1, 2, 3], [], []]
     ledger.side_effect = lambda message: None
-    run_rebuild()
+    ledger.rewound.clear()
+    configure(GENERATION=second_build)
+    run_rebuild(*args)
 
+    assert ledger.rewound == (streams[1:] if resumes else streams)
     assert [ledger.versions(stream) for stream in streams] == [[1, 2, 3]] * 3
 
 
@@ -226,7 +239,7 @@ def test_stream_is_not_reset_while_a_drainer_applies_an_event(ledger, handlers, 
 
     def try_rebuild():
         with pytest.raises(OperationalError, match="lock timeout"):
-            rebuild.rebuild_stream(handlers.projection("totals"), stream_uuid("a"))
+            rebuild.rebuild_stream(handlers.projection("totals"), "totals", stream_uuid("a"))
 
     ledger.side_effect = lambda message: run_concurrently(try_rebuild)
     ledger.populate("a")
@@ -235,12 +248,13 @@ def test_stream_is_not_reset_while_a_drainer_applies_an_event(ledger, handlers, 
 
 
 def test_backfill_does_not_start_while_an_earlier_append_is_uncommitted(ledger, monkeypatch):
-    monkeypatch.setattr(rebuild, "LOCK_TIMEOUT_SECONDS", 0.01)
     ledger.register()
     with transaction.atomic():
         append_events("a", 1)
-        with pytest.raises(CommandError):
-            run_concurrently(run_rebuild)
+        with monkeypatch.context() as patch:
+            patch.setattr("queues.management.subcommands.rebuild.PATIENCE_SECONDS", 0)
+            with pytest.raises(CommandError):
+                run_concurrently(run_rebuild)
 
     run_rebuild()
 

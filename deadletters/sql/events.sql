@@ -1,0 +1,61 @@
+-- The letters of perspectives.
+
+-- Records that a perspective lacks the event of a letter. See queues.models.DeadEvent.
+CREATE FUNCTION deadletters_record_dead_event() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO queues_dead_events (perspective_name, event_id)
+    SELECT NEW.perspective_name, e.event_id FROM wh_event_store e WHERE e.event_id = deadletters_get_event_id(NEW)
+        ON CONFLICT DO NOTHING;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER deadletters_record_dead_event AFTER INSERT OR UPDATE OF occurrence_count ON wh_dead_letters FOR EACH ROW
+    WHEN (NEW.perspective_name IS NOT NULL AND NEW.source_table = 'wh_perspective_events'
+          AND NEW.recovery_status <> {{RecoveryStatus.RECOVERED}}
+          AND current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')  -- A fixture has these rows.
+    EXECUTE FUNCTION deadletters_record_dead_event();
+
+-- Returns the ID of a letter's event, or NULL if another system has written the letter without a valid one.
+CREATE FUNCTION deadletters_get_event_id(p_letter wh_dead_letters) RETURNS uuid LANGUAGE sql IMMUTABLE AS $$
+    SELECT substring(coalesce(p_letter.source_row ->> 'event_id', p_letter.envelope ->> 'event_id')
+                     FROM '(?i)^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$')::uuid
+$$;
+
+-- Does for up to p_limit unrecovered letters of a perspective, and their blocks, what queues_reorder_events does for
+-- its queued events. Returns true if more may remain.
+-- Locks: the letters in id order, then their streams. The caller has locked the perspective.
+CREATE FUNCTION deadletters_reorder_events(p_key text, p_limit integer) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    v_places jsonb;
+    v_ids uuid[];
+    v_old_blocks jsonb;
+    v_new_blocks jsonb;
+BEGIN
+    SELECT jsonb_object_agg(m.dead_letter_id, m.place), array_agg(m.dead_letter_id) INTO v_places, v_ids FROM (
+        SELECT l.dead_letter_id, e.place
+          FROM wh_dead_letters l
+          JOIN queues_perspectives p ON p.key = p_key
+         CROSS JOIN LATERAL (
+               SELECT jsonb_build_object('stream_id', queues_queue_stream(p.is_sequential, e.stream_id),
+                                         'position', queues_catch_up_position(e.position)) AS place
+                 FROM wh_event_store e
+                WHERE e.event_id = deadletters_get_event_id(l) AND e.position <= p.end_position LIMIT 1) e
+         WHERE l.source_table = 'wh_perspective_events' AND l.perspective_name = p_key
+           AND l.recovery_status <> {{RecoveryStatus.RECOVERED}} AND (l.source_row @> e.place) IS NOT TRUE
+         LIMIT p_limit) m;
+    IF v_ids IS NULL THEN
+        RETURN false;
+    END IF;
+
+    PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_ids) ORDER BY l.dead_letter_id FOR UPDATE;
+    UPDATE wh_dead_letters l
+       SET stream_id = (v_places -> l.dead_letter_id::text ->> 'stream_id')::uuid,
+           source_row = coalesce(l.source_row, '{}') || (v_places -> l.dead_letter_id::text)
+     WHERE l.dead_letter_id = ANY (v_ids);
+
+    SELECT jsonb_agg(b), jsonb_agg(to_jsonb(b) || (v_places -> b.held_by::text)) INTO v_old_blocks, v_new_blocks
+      FROM (SELECT queue, stream_id, dead_letter_id AS held_by FROM queues_stream_blocks
+             WHERE dead_letter_id = ANY (v_ids)) b;
+    PERFORM queues_unblock_streams(v_old_blocks);
+    PERFORM queues_block_streams(v_new_blocks, NULL);
+    RETURN cardinality(v_ids) = p_limit;
+END $$;

@@ -1,0 +1,166 @@
+"""Apply a queued event to a perspective, exactly once. `key` is the perspective's `Perspective.key`."""
+
+from datetime import timedelta
+from uuid import UUID
+
+from django.db.models import Exists, OuterRef, QuerySet
+
+from queues.core.calling import call
+from queues.core.messages import Message
+from queues.core.outcomes import Delay, Skipped, Terminal
+from queues.core.registry import Projection, registry
+from queues.models import DeadEvent, Perspective, RebuildReason, StoredEvent, StreamBlock
+from queues.perspectives.streams import build_message
+from queues.store import events
+
+REBUILD_DELAY = timedelta(seconds=5)
+"""How long an event is delayed when its stream is being rebuilt."""
+ALREADY_APPLIED = Skipped("The perspective has already applied this event.")
+
+
+class CursorConflict(Exception):
+    """Another transaction advanced the cursor past an event while the event was being applied."""
+
+
+def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
+    """Apply a queued event and advance the perspective's cursor, in the caller's transaction.
+
+    Returns:
+        None if the event was applied, or `Skipped` with the reason if the projection was not called.
+
+    Raises:
+        Delay: The stream is being rebuilt.
+        Terminal: An earlier event is queued after this one, and would be lost if the cursor advanced.
+        CursorConflict: Another transaction advanced the cursor first. The caller must roll back.
+    """
+    stream_id, version = _locate(message)
+    cursor_version = events.start_applying(key, stream_id)
+    if cursor_version is None:  # Waiting for the rebuild instead would use up the projection's time limit.
+        raise Delay(REBUILD_DELAY, "The stream is being rebuilt.")
+
+    if message.meta.dead_letter_id is None:
+        return _apply_in_order(projection, key, message, cursor_version)
+
+    perspective = Perspective.objects.get(key=key)
+    dead_event = DeadEvent.objects.filter(perspective_name=key, event_id=message.id)
+    is_unapplied = version != cursor_version and dead_event.exists()
+    is_blocking = StreamBlock.objects.filter(pk=message.meta.dead_letter_id).exists()
+    if is_unapplied and is_overtaken(perspective, message.id, is_blocking=is_blocking):
+        skipped = _apply_overtaken(projection, perspective, message, cursor_version)
+    else:
+        skipped = _apply_in_order(projection, key, message, cursor_version)
+    if skipped in (None, ALREADY_APPLIED):
+        dead_event.delete()
+    return skipped
+
+
+def _locate(message: Message) -> tuple[UUID, int]:
+    assert message.meta.stream_id is not None
+    assert message.meta.version is not None
+    return message.meta.stream_id, message.meta.version
+
+
+def _apply_in_order(projection: Projection, key: str, message: Message, cursor_version: int) -> Skipped | None:
+    stream_id, version = _locate(message)
+    if version <= cursor_version:
+        return ALREADY_APPLIED
+    gap = range(cursor_version + 1, version)
+    if gap and events.is_any_queued_after(key, stream_id, gap, message.meta.position):
+        raise Terminal(f"Version {version} is queued ahead of an earlier event of its stream.")
+    call(projection.handler.function, message)
+    if not events.advance_cursor(key, stream_id, message.id, version):
+        raise CursorConflict(f"Another transaction advanced the cursor of {key} to version {version} or later.")
+    return None
+
+
+def is_overtaken(perspective: Perspective, event_id: UUID, *, is_blocking: bool = False) -> bool:
+    """Return True if the perspective has applied an event that must follow this one.
+
+    Args:
+        is_blocking: The event's letter has blocked the perspective all along. Any event of another stream that ran
+            before it was therefore concurrent.
+    """
+    event = StoredEvent.objects.only("stream_id", "version", "position").filter(pk=event_id).first()
+    if event is None:
+        return False
+    if event.version < events.get_cursor_version(perspective.key, event.stream_id):
+        return True
+    if is_blocking or not perspective.is_sequential:
+        return False
+    return any(
+        events.has_applied(perspective.key, subscription.event_type, after=event.position)
+        for subscription in perspective.subscriptions
+    )
+
+
+def _apply_overtaken(
+    projection: Projection, perspective: Perspective, message: Message, cursor_version: int
+) -> Skipped | None:
+    """Apply an overtaken event in the best way that the projection allows, or skip it if there is none."""
+    stream_id, version = _locate(message)
+    if not projection.commutative:
+        if can_rewind(projection, perspective):
+            _reapply_stream(projection, perspective, message, cursor_version)
+            return None
+        if not (projection.reset or projection.rewind):
+            progress = (
+                f"is already at version {cursor_version}" if version < cursor_version else "has applied later events"
+            )
+            return Skipped(
+                f"Version {version} was not applied: {projection.perspective} {progress},"
+                " is not commutative and has no rewind or reset function."
+            )
+        Perspective.objects.filter(key=perspective.key).update(rebuild_reason=RebuildReason.OVERTAKEN)
+    call(projection.handler.function, message)
+    events.advance_cursor(perspective.key, stream_id, message.id, version)
+    return None
+
+
+def can_rewind(projection: Projection, perspective: Perspective) -> bool:
+    """Return True if this build can reapply one stream without losing what another build has applied."""
+    return bool(projection.rewind) and not perspective.is_sequential and not find_unknown_types(projection, perspective)
+
+
+def find_unknown_types(projection: Projection, perspective: Perspective) -> list[str]:
+    """Return the types that a perspective subscribes to, but this build does not apply."""
+    unknown = perspective.subscriptions.exclude(event_type__in=registry.with_other_names(projection.event_types))
+    return sorted(unknown.values_list("event_type", flat=True))
+
+
+def _reapply_stream(projection: Projection, perspective: Perspective, message: Message, cursor_version: int) -> None:
+    assert projection.rewind is not None
+    stream_id, _version = _locate(message)
+    stream_events = get_stream_events(projection, perspective, stream_id).filter(version__lte=cursor_version)
+    dead_event_ids = get_dead_event_ids(perspective.key, stream_events)
+    call(projection.rewind, stream_id)
+    for event in events.iter_events(stream_events):
+        if event.event_id == message.id:
+            call(projection.handler.function, message)
+        elif event.event_id not in dead_event_ids:
+            reapply_event(projection, event)
+
+
+def get_start_position(projection: Projection, perspective: Perspective) -> int:
+    """Return the position after which events are applied again, by a rebuild or after `rewind`."""
+    return perspective.start_position if projection.start == "now" else 0
+
+
+def get_stream_events(projection: Projection, perspective: Perspective, stream_id: UUID) -> QuerySet[StoredEvent]:
+    """Return the events of a stream that belong to a perspective."""
+    return StoredEvent.objects.filter(
+        stream_id=stream_id,
+        event_type__in=registry.with_other_names(projection.event_types),
+        position__gt=get_start_position(projection, perspective),
+    )
+
+
+def get_dead_event_ids(key: str, stored: QuerySet[StoredEvent]) -> set[UUID]:
+    """Return the IDs of those events that the perspective has dead-lettered and has not applied since."""
+    is_dead = Exists(DeadEvent.objects.filter(perspective_name=key, event_id=OuterRef("event_id")))
+    return set(stored.filter(is_dead).values_list("event_id", flat=True))
+
+
+def reapply_event(projection: Projection, event: StoredEvent) -> None:
+    """Call a projection with an event from the event store. Does not advance the cursor."""
+    event_type = registry.with_other_names(projection.event_types)[event.event_type]
+    call(projection.handler.function, build_message(event)._replace(type=event_type))

@@ -1,0 +1,155 @@
+"""Queue the events that a perspective lacks, so that drainers apply them like any other event.
+
+Whenever its subscriptions change, and when it is reset, a perspective stops running and is *prepared*. Drainers do that
+in short transactions, so it can be interrupted anywhere:
+
+1. Wait for the transactions that may not have seen the change, and then note the end of the event store. Every later
+   event is queued when it is appended.
+2. Wait for the transactions that have appended events, so that every event up to that end is visible.
+3. Queue those of these events that the perspective lacks, ahead of the later ones.
+4. Move its letters, and the events that were already queued, to their places among them.
+
+Waiting means looking again at the next poll, so neither appends nor the drainer's other work are held up.
+"""
+
+from django.db import OperationalError, transaction
+from django.db.models import F
+from django.db.models.functions import Now
+from psycopg import errors
+
+from queues.conf import conf, dead_letter_store
+from queues.db import fetch_value, set_lock_timeout
+from queues.logs import get_logger
+from queues.models import Perspective, RebuildReason, Stage, Stream
+from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
+from queues.store import events
+
+log = get_logger(__name__)
+
+BATCH_SIZE = 1_000
+LOCK_TIMEOUT_SECONDS = 2
+"""The drain loop, which also renews leases, waits during each step."""
+
+_IS_IN_PROGRESS_SQL = "SELECT stage <> 'running' OR catch_up_total IS NOT NULL FROM queues_perspectives WHERE key = %s"
+
+
+def stop_running(perspective: Perspective, stage: Stage) -> None:
+    """Save a perspective, which the caller has locked, in a new stage. Events that are being applied roll back."""
+    perspective.stage = stage
+    perspective.end_position = perspective.awaited_transactions = None
+    perspective.save()
+    leased = Stream.objects.filter(queue=perspective.queue.name, lease_token__isnull=False)
+    list(leased.order_by("stream_id").select_for_update().values_list("stream_id"))
+    leased.update(lease_token=None, lease_expiry=None, instance_id=None)
+
+
+def advance(key: str) -> bool:
+    """Take the next step of a perspective's catch-up, unless another process is taking one.
+
+    Returns:
+        True if another step can follow at once.
+    """
+    if not fetch_value(_IS_IN_PROGRESS_SQL, [key]):
+        return False
+    try:
+        with transaction.atomic():
+            set_lock_timeout(LOCK_TIMEOUT_SECONDS)
+            perspective = Perspective.objects.select_for_update(no_key=True, skip_locked=True).filter(key=key).first()
+            if perspective is None or perspective.stage == Stage.RETIRED:
+                return False
+            has_more = _take_step(perspective)
+            perspective.save()
+            return has_more
+    except OperationalError as error:
+        if not isinstance(error.__cause__, errors.LockNotAvailable | errors.DeadlockDetected):
+            raise
+        log.warning("catch_up_postponed", perspective=key, error=str(error))
+        return False
+
+
+def _take_step(perspective: Perspective) -> bool:
+    if perspective.stage == Stage.PREPARING:
+        if not _find_end(perspective):
+            return False
+        if _enqueue_batch(perspective) or _reorder_batch(perspective):
+            return True
+        _check_added_types(perspective)
+        perspective.catch_up_total = max(perspective.catch_up_total or 0, perspective.catch_up_events.count())
+    if perspective.stage != Stage.RUNNING:
+        _start_running(perspective)
+    if perspective.stage == Stage.RUNNING:
+        _follow_progress(perspective)
+    return False
+
+
+def _find_end(perspective: Perspective) -> bool:
+    """Do steps 1 and 2. Return False while a transaction is awaited."""
+    if perspective.end_position is None:
+        if not _have_transactions_ended(perspective, include_snapshots=True):
+            return False
+        perspective.end_position, perspective.awaited_transactions = events.next_position(), None
+    return _have_transactions_ended(perspective, include_snapshots=False)
+
+
+def _have_transactions_ended(perspective: Perspective, *, include_snapshots: bool) -> bool:
+    if perspective.awaited_transactions == []:
+        return True
+    transactions = events.get_appending_transactions(include_snapshots=include_snapshots)
+    if perspective.awaited_transactions is not None:
+        transactions &= set(perspective.awaited_transactions)
+    perspective.awaited_transactions = sorted(transactions)
+    return not transactions
+
+
+def _enqueue_batch(perspective: Perspective) -> bool:
+    """Do a part of step 3. Return True if more remains."""
+    for subscription in perspective.subscriptions.filter(catch_up_after__isnull=False).order_by("event_type"):
+        params = [perspective.key, subscription.event_type, subscription.catch_up_after, BATCH_SIZE]
+        subscription.catch_up_after = fetch_value("SELECT queues_enqueue_earlier_events(%s, %s, %s, %s)", params)
+        subscription.save(update_fields=["catch_up_after"])
+        if subscription.catch_up_after is not None:
+            return True
+    return False
+
+
+def _reorder_batch(perspective: Perspective) -> bool:
+    """Do a part of step 4. Return True if more remains."""
+    # Letters come first, because recovering one turns it into a queued event.
+    store = dead_letter_store()
+    if store and store.reorder_events(perspective.key, BATCH_SIZE):
+        return True
+    return bool(fetch_value("SELECT queues_reorder_events(%s, %s)", [perspective.key, BATCH_SIZE]))
+
+
+def _check_added_types(perspective: Perspective) -> None:
+    """Ask for a rebuild if an added type has earlier events. Applying them now would put them out of order."""
+    assert perspective.end_position is not None
+    added = perspective.subscriptions.filter(check_after__isnull=False)
+    for event_type, after in added.values_list("event_type", "check_after"):
+        if events.has_unqueued(perspective.key, event_type, after=after or 0, end=perspective.end_position):
+            perspective.rebuild_reason = RebuildReason.TYPE_ADDED
+            log.warning("perspective_needs_rebuild", perspective=perspective.name, added_type=event_type)
+    added.update(check_after=None)
+
+
+def _start_running(perspective: Perspective) -> None:
+    """Let drainers claim the events, unless the perspective may be another one that was renamed without saying so."""
+    if perspective.is_new and perspective.catch_up_total:
+        missing = [each.name for each in find_missing_in_build() if each.kind is SubscriptionKind.PERSPECTIVE]
+        if missing:
+            if perspective.stage != Stage.POSSIBLE_RENAME:
+                log.warning("perspective_may_be_renamed", perspective=perspective.name, missing=missing)
+            perspective.stage = Stage.POSSIBLE_RENAME
+            return
+    perspective.stage, perspective.is_new = Stage.RUNNING, False
+    # New events do not wake a blocked stream, but these can precede its block.
+    blocked = Stream.objects.filter(queue=perspective.queue.name, held_by__isnull=False)
+    blocked.update(due_at=Now(), version=F("version") + 1)
+
+
+def _follow_progress(perspective: Perspective) -> None:
+    """Record the end of a catch-up, or that this build is about to continue the rebuild of another."""
+    if not perspective.catch_up_events.exists():
+        perspective.catch_up_total, perspective.reset_by = None, ""
+    elif perspective.reset_by not in ("", conf().generation):
+        perspective.rebuild_reason = RebuildReason.BUILD_CHANGED

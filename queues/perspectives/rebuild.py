@@ -1,0 +1,215 @@
+"""Rebuild a perspective from the event store, in one of two ways.
+
+With `reset`, one transaction empties the read model and the cursors. The perspective then catches up like a new one.
+
+With `rewind`, each stream is emptied and reapplied in one transaction, so readers see either its old state or its new
+state, and a crash leaves no stream half rebuilt. The `PendingRebuild` table lists the remaining streams. Queued events
+are left to drainers.
+
+Neither way applies events that are dead-lettered or were given up.
+"""
+
+import math
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import Max, Min, Q
+from django.db.models.functions import Now
+
+from queues import wakeups
+from queues.conf import UNVERSIONED, conf
+from queues.core.calling import call
+from queues.core.exceptions import QueuesError
+from queues.core.registry import Projection
+from queues.core.sources import ALL_STREAMS, PERSPECTIVES
+from queues.db import execute, set_lock_timeout
+from queues.models import PendingRebuild, Perspective, Stage, Stream
+from queues.perspectives import catch_up
+from queues.perspectives.applying import (
+    find_unknown_types,
+    get_dead_event_ids,
+    get_start_position,
+    get_stream_events,
+    reapply_event,
+)
+from queues.store import events
+
+LOCK_TIMEOUT_SECONDS = 30.0
+PAGE_SIZE = 1_000
+PROGRESS_TIMEOUT = timedelta(minutes=2)
+"""A rebuild with `rewind` counts as stopped if it reports no progress for this long."""
+
+
+class RebuildError(QueuesError):
+    """The rebuild cannot proceed safely. The perspective's data is unchanged."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class RebuiltStream:
+    """How many events of a stream were applied, and how many were left out because they are dead-lettered."""
+
+    applied: int
+    dead_lettered: int
+    is_blocked: bool
+
+
+def check_build(projection: Projection, perspective: Perspective) -> None:
+    """Raise RebuildError unless this build can give the perspective all of its events."""
+    if unknown := find_unknown_types(projection, perspective):
+        raise RebuildError(
+            f"{projection.perspective} also subscribes to {', '.join(unknown)}, which this build does not apply."
+            " Use a build that does, or retire the subscription on the Queues page."
+        )
+    if perspective.is_sequential and projection.independent_streams is None:
+        raise RebuildError(
+            f"Another build has declared that the streams of {projection.perspective} are not independent."
+            " Use that build, or pass independent_streams= to @projects."
+        )
+
+
+def can_resume(perspective: Perspective, started_by: str) -> bool:
+    """Return True if the finished part of a rebuild is known to be what this build would produce."""
+    return started_by == conf().generation != UNVERSIONED and not perspective.rebuild_reason
+
+
+def _lock(key: str) -> Perspective:
+    set_lock_timeout(LOCK_TIMEOUT_SECONDS)
+    return Perspective.objects.select_for_update().get(key=key)
+
+
+@transaction.atomic
+def reset(projection: Projection, key: str) -> None:
+    """Empty a read model with the projection's `reset` function, and start a catch-up. An error changes nothing.
+
+    Raises:
+        RebuildError: See `check_build`.
+        OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
+    """
+    assert projection.reset is not None
+    set_lock_timeout(LOCK_TIMEOUT_SECONDS)
+    events.lock_for_rebuild(key, ALL_STREAMS)
+    perspective = _lock(key)
+    check_build(projection, perspective)
+    call(projection.reset)
+    perspective.cursors.delete()
+    perspective.pending_rebuilds.delete()
+    perspective.is_sequential = projection.is_sequential
+    perspective.start_position = get_start_position(projection, perspective)
+    perspective.rebuild_reason, perspective.reset_by, perspective.catch_up_total = "", conf().generation, None
+    perspective.subscriptions.update(catch_up_after=perspective.start_position, check_after=None)
+    catch_up.stop_running(perspective, Stage.PREPARING)
+    wakeups.wake(PERSPECTIVES)
+
+
+@transaction.atomic
+def separate_streams(key: str) -> None:
+    """Let the streams of a sequential perspective run in parallel. A deploy never does: it may be a rollback."""
+    perspective = _lock(key)
+    perspective.is_sequential = False
+    catch_up.stop_running(perspective, Stage.PREPARING)
+
+
+@transaction.atomic
+def mark_all_pending(projection: Projection, key: str) -> None:
+    """Mark every stream that has an event of the perspective's types, or a cursor from an earlier version of it."""
+    set_lock_timeout(LOCK_TIMEOUT_SECONDS)
+    perspective = Perspective.objects.select_for_update(no_key=True).get(key=key)  # Drainers keep claiming.
+    perspective.start_position = get_start_position(projection, perspective)
+    execute(
+        """
+        INSERT INTO queues_pending_rebuilds (perspective_name, stream_id)
+        SELECT %(key)s, stream_id FROM (
+            SELECT e.stream_id FROM wh_event_store e JOIN queues_perspective_subscriptions s USING (event_type)
+             WHERE s.perspective_name = %(key)s AND e.position > %(start)s
+            UNION
+            SELECT stream_id FROM wh_perspective_cursors WHERE perspective_name = %(key)s
+        ) streams
+        ORDER BY stream_id
+        ON CONFLICT DO NOTHING
+        """,
+        {"key": key, "start": perspective.start_position},
+    )
+    perspective.rebuild_reason, perspective.rewound_by = "", conf().generation
+    perspective.rewind_total = perspective.pending_rebuilds.count()
+    perspective.save()
+
+
+def report_progress(key: str, *, is_running: bool) -> None:
+    """Record whether a command is working on the pending streams."""
+    Perspective.objects.filter(key=key).update(rewind_expiry=Now() + PROGRESS_TIMEOUT if is_running else None)
+
+
+def iter_pending(key: str) -> Iterator[UUID]:
+    """Yield the id of each pending stream once, and report that the rebuild is running."""
+    reported_at = -math.inf
+    pending = PendingRebuild.objects.filter(perspective_name=key)
+    stream_ids = pending.order_by("stream_id").values_list("stream_id", flat=True)
+    page = list(stream_ids[:PAGE_SIZE])
+    while page:
+        for stream_id in page:
+            if time.monotonic() >= reported_at + 1:
+                report_progress(key, is_running=True)
+                reported_at = time.monotonic()
+            yield stream_id
+        page = list(stream_ids.filter(stream_id__gt=page[-1])[:PAGE_SIZE])
+
+
+@transaction.atomic
+def rebuild_stream(projection: Projection, key: str, stream_id: UUID) -> RebuiltStream:
+    """Reset one stream with the projection's `rewind` function and apply its events again.
+
+    Appends to the stream continue meanwhile, and drainers delay its events. Any exception, including one raised by
+    the projection, rolls the stream back to its previous state and leaves it pending.
+
+    Raises:
+        RebuildError: The stream cannot be reset, or its events cannot be applied in order yet.
+        OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
+    """
+    set_lock_timeout(LOCK_TIMEOUT_SECONDS)
+    events.lock_for_rebuild(key, stream_id)
+    cursor_version = events.start_applying(key, stream_id)
+    perspective = Perspective.objects.get(key=key)
+    check_build(projection, perspective)
+    if cursor_version is None or perspective.is_sequential or perspective.stage != Stage.RUNNING:
+        raise RebuildError("Another build or command has changed the perspective.")
+    if cursor_version and projection.rewind is None:
+        raise RebuildError("Events were already applied. Pass rewind= to @projects so that the stream can be reset.")
+
+    # An event moves from the event store to the queue to the dead letters. Reading them in that order means that a
+    # concurrent append or dead-lettering cannot make an event look as if it had never been queued.
+    stream_events = get_stream_events(projection, perspective, stream_id)
+    last_version = stream_events.aggregate(last=Max("version", default=0))["last"]
+    unapplied = stream_events.filter(version__gt=cursor_version, version__lte=last_version)
+    queued = perspective.queued_events.filter(stream_id=stream_id)
+    is_queued = Q(event_id__in=queued.values("event_id"))
+    stop_before = unapplied.filter(is_queued).aggregate(first=Min("version", default=last_version + 1))["first"]
+    dead_event_ids = get_dead_event_ids(key, stream_events)
+    is_dead = Q(event_id__in=dead_event_ids)
+    is_blocked = Stream.objects.filter(
+        queue=perspective.queue.name, stream_id=stream_id, held_by__isnull=False
+    ).exists()
+    if is_blocked:
+        stop_before = min([stop_before, *unapplied.filter(is_dead).values_list("version", flat=True)])
+    if unapplied.filter(version__gt=stop_before).exclude(is_queued | is_dead).exists():
+        raise RebuildError(f"Later events cannot be backfilled while version {stop_before} is queued or dead-lettered.")
+
+    if projection.rewind is not None:
+        call(projection.rewind, stream_id)
+    applied, last_event = 0, None
+    for event in events.iter_events(stream_events.filter(version__lt=stop_before)):
+        if event.event_id in dead_event_ids:
+            continue
+        try:
+            reapply_event(projection, event)
+        except Exception as error:
+            error.add_note(f"While applying version {event.version} ({event.event_type}).")
+            raise
+        applied, last_event = applied + 1, event
+    if last_event is not None:
+        events.advance_cursor(key, stream_id, last_event.event_id, last_event.version)
+    PendingRebuild.objects.filter(perspective_name=key, stream_id=stream_id).delete()
+    return RebuiltStream(applied=applied, dead_lettered=len(dead_event_ids), is_blocked=is_blocked)

@@ -1,0 +1,177 @@
+"""Say whether each read model is up to date, and if not, why. Every count is bounded."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Literal
+
+from django.db.models import Q
+
+from queues.conf import dead_letter_store
+from queues.core.sources import PERSPECTIVES
+from queues.db import Row, fetch_all
+from queues.models import Perspective, ServiceInstance, SourcePause, Stage
+from queues.perspectives.missing import Code, MissingSubscription
+
+COUNT_CAP = 10_000
+PROGRESS_CAP = 1_000_000
+
+_COUNTS_SQL = """
+SELECT p.key, queued.lag, queued.oldest_queued_at,
+       (SELECT count(*) FROM (
+               SELECT FROM wh_streams s WHERE s.queue = 'wh_perspective_events:' || p.key AND s.held_by IS NOT NULL
+                LIMIT %(cap)s + 1) s) AS blocked_streams,
+       (SELECT count(*) FROM (
+               SELECT FROM wh_perspective_events w
+                WHERE w.perspective_name = p.key AND w.processed_at IS NULL AND w.position < 0
+                  AND (p.catch_up_total IS NOT NULL OR p.stage <> 'running')
+                LIMIT %(progress_cap)s + 1) w) AS catch_up_events,
+       (SELECT count(*) FROM (
+               SELECT FROM queues_pending_rebuilds r WHERE r.perspective_name = p.key
+                LIMIT %(progress_cap)s + 1) r) AS pending_streams
+  FROM queues_perspectives p CROSS JOIN LATERAL (
+       SELECT count(*) AS lag, min(w.created_at) AS oldest_queued_at
+         FROM (SELECT w.created_at FROM wh_perspective_events w
+                WHERE w.perspective_name = p.key AND w.processed_at IS NULL
+                ORDER BY w.stream_id, w.position LIMIT %(cap)s + 1) w) queued
+"""
+
+
+class State(StrEnum):
+    """The reasons for which a perspective can be behind, most important first, followed by UP_TO_DATE."""
+
+    RETIRED = "retired"
+    MISSING = "missing"
+    """The running code lacks the perspective."""
+    POSSIBLE_RENAME = "possible_rename"
+    """It is new while another perspective is missing, so its catch-up waits for a person."""
+    MISSING_TYPE = "missing_type"
+    """The running code lacks one of its event types."""
+    NEEDS_REBUILD = "needs_rebuild"
+    REBUILD_STOPPED = "rebuild_stopped"
+    """Streams remain to be rebuilt, and no command is working on them."""
+    BLOCKED = "blocked"
+    PAUSED = "paused"
+    NO_WORKER = "no_worker"
+    """It has work to do, and no live worker applies it."""
+    AWAITING_TRANSACTIONS = "awaiting_transactions"
+    """A catch-up waits for older database transactions to end."""
+    REBUILDING = "rebuilding"
+    CATCHING_UP = "catching_up"
+    DEAD_LETTERS = "dead_letters"
+    """It has continued past events that are neither recovered nor given up."""
+    APPLYING = "applying"
+    UP_TO_DATE = "up_to_date"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Progress:
+    """The progress of a catch-up or rebuild.
+
+    Attributes:
+        total: None while the events are still being queued.
+        remaining: Counted up to PROGRESS_CAP + 1.
+    """
+
+    unit: Literal["events", "streams"]
+    total: int | None
+    remaining: int
+
+    @property
+    def done(self) -> int | None:
+        """The number of finished events or streams, or None if that is unknown."""
+        if self.total is None or self.remaining > PROGRESS_CAP:
+            return None
+        return max(self.total - self.remaining, 0)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Status:
+    """The state of one perspective.
+
+    Attributes:
+        states: Every state that applies, in the order of `State`. Never empty.
+        lag: The number of queued events, up to COUNT_CAP + 1.
+        oldest_queued_at: When the oldest of the counted events was queued.
+        blocked_streams: Counted up to COUNT_CAP + 1. A sequential perspective has a single stream.
+        missing_types: The subscribed event types that the running code lacks.
+    """
+
+    perspective: Perspective
+    states: Sequence[State]
+    lag: int
+    oldest_queued_at: datetime | None
+    blocked_streams: int
+    progress: Progress | None
+    missing_types: Sequence[str]
+
+    @property
+    def state(self) -> State:
+        return self.states[0]
+
+
+def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> list[Status]:
+    """Return the status of every stored perspective, ordered by name.
+
+    Args:
+        now: The database's time.
+        missing: The result of `find_missing_everywhere`.
+    """
+    perspectives = sorted(Perspective.objects.exclude(names=[], stage=Stage.RETIRED), key=lambda each: each.name)
+    if not perspectives:
+        return []
+    counts = {row.key: row for row in fetch_all(_COUNTS_SQL, {"cap": COUNT_CAP, "progress_cap": PROGRESS_CAP})}
+    # An event moves from its queue to the letters, so reading them in that order cannot overlook it.
+    store = dead_letter_store()
+    with_letters = store.find_perspectives_with_letters() if store else set()
+    workers = Code(ServiceInstance.objects.live(), include_own=False)
+    pauses = SourcePause.objects.filter(Q(until=None) | Q(until__gt=now), source=PERSPECTIVES)
+    paused = set(pauses.values_list("value", flat=True))
+
+    statuses = []
+    for perspective in perspectives:
+        key, stage, row = perspective.key, perspective.stage, counts[perspective.key]
+        missing_types = [each.type for each in missing if each.key == key and each.type]
+        is_catching_up = stage == Stage.PREPARING or (stage == Stage.RUNNING and row.catch_up_events)
+        is_rewinding = row.pending_streams and perspective.rewind_expiry and perspective.rewind_expiry > now
+        conditions = {
+            State.MISSING: any(each.key == key and not each.type for each in missing),
+            State.POSSIBLE_RENAME: stage == Stage.POSSIBLE_RENAME,
+            State.MISSING_TYPE: missing_types,
+            State.NEEDS_REBUILD: perspective.rebuild_reason,
+            State.REBUILD_STOPPED: row.pending_streams and not is_rewinding,
+            State.BLOCKED: row.blocked_streams,
+            State.PAUSED: paused & {key, ""},
+            State.NO_WORKER: (row.lag or is_catching_up) and not workers.get_event_types(perspective.names),
+            State.AWAITING_TRANSACTIONS: perspective.awaited_transactions,
+            State.REBUILDING: is_rewinding or (is_catching_up and perspective.reset_by),
+            State.CATCHING_UP: is_catching_up and not perspective.reset_by,
+            State.DEAD_LETTERS: key in with_letters and not row.blocked_streams,
+        }
+        states = [State.RETIRED] if stage == Stage.RETIRED else [state for state in State if conditions.get(state)]
+        statuses.append(
+            Status(
+                perspective=perspective,
+                states=states or [State.APPLYING if row.lag else State.UP_TO_DATE],
+                lag=row.lag,
+                oldest_queued_at=row.oldest_queued_at,
+                blocked_streams=row.blocked_streams,
+                progress=_get_progress(perspective, row),
+                missing_types=missing_types,
+            )
+        )
+    return statuses
+
+
+def _get_progress(perspective: Perspective, counts: Row) -> Progress | None:
+    if perspective.stage == Stage.RETIRED:
+        return None
+    if counts.pending_streams:
+        total = max(perspective.rewind_total, counts.pending_streams)
+        return Progress(unit="streams", total=total, remaining=counts.pending_streams)
+    if perspective.stage == Stage.PREPARING:
+        return Progress(unit="events", total=None, remaining=counts.catch_up_events)
+    if counts.catch_up_events:
+        return Progress(unit="events", total=perspective.catch_up_total, remaining=counts.catch_up_events)
+    return None

@@ -1,0 +1,221 @@
+"""Store the perspectives that the code declares, and retire the subscriptions that it no longer has.
+
+Old and new builds run side by side during a deploy. So a build only adds to what is stored, and a person retires.
+"""
+
+from collections.abc import Collection, Sequence
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import Min, QuerySet
+
+from queues import renames, wakeups
+from queues.core.registry import Projection, registry
+from queues.core.sources import PERSPECTIVES
+from queues.db import execute, set_lock_timeout
+from queues.logs import get_logger
+from queues.models import (
+    Arrival,
+    DeadEvent,
+    Perspective,
+    PerspectiveEvent,
+    PerspectiveSubscription,
+    RebuildReason,
+    Stage,
+    StoredEvent,
+    Stream,
+)
+from queues.perspectives import catch_up
+from queues.perspectives.applying import get_start_position, is_overtaken
+from queues.perspectives.missing import load_subscribed_types
+from queues.store import events
+
+log = get_logger(__name__)
+
+LOCK_TIMEOUT_SECONDS = 30
+DELETE_BATCH_SIZE = 10_000
+
+
+def subscribe() -> None:
+    """Bring the stored perspectives up to date with the registered projections, and tell the registry their keys.
+
+    This writes nothing unless the declarations have changed.
+
+    Raises:
+        OperationalError: A lock was not granted within `LOCK_TIMEOUT_SECONDS`.
+    """
+    renames.synchronize()
+    if not registry.projections():
+        registry.perspective_keys = {}
+        return
+    stored, subscribed = list(Perspective.objects.all()), load_subscribed_types()
+    reused = find_reused_names(stored)
+    keys = {}
+    for projection in registry.projections():
+        name = projection.perspective
+        if name in reused:
+            log.error("perspective_name_reused", perspective=name, belongs_to=reused[name])
+            continue
+        matches = _find_matches(projection, stored)
+        if len(matches) == 1 and _is_up_to_date(projection, matches[0], subscribed[matches[0].key]):
+            keys[name] = matches[0].key
+        else:
+            keys[name] = _store(projection).key
+            catch_up.advance(keys[name])
+    registry.perspective_keys = keys
+
+
+def find_perspective(name: str) -> Perspective | None:
+    """Return the stored perspective that has, or once had, a name."""
+    return Perspective.objects.filter(names__contains=[name]).first()
+
+
+def find_reused_names(stored: Sequence[Perspective]) -> dict[str, str]:
+    """Return {name: other name} for each projection that cannot run, because its name is a former name of another."""
+    reused: dict[str, str] = {}
+    for perspective in stored:
+        users = [
+            each.perspective for name in perspective.names for each in registry.projections() if name in each.names
+        ]
+        reused |= {name: users[0] for name in users if name != users[0]}
+    return reused
+
+
+def _find_matches(projection: Projection, stored: Sequence[Perspective]) -> list[Perspective]:
+    return [perspective for perspective in stored if set(projection.names).intersection(perspective.names)]
+
+
+def _get_names(projection: Projection, stored_names: list[str]) -> list[str]:
+    """Return all names, with the newest first. An older build changes nothing."""
+    if set(projection.names) <= set(stored_names):
+        return stored_names
+    return list(dict.fromkeys([*projection.names, *stored_names]))
+
+
+def _is_up_to_date(projection: Projection, perspective: Perspective, subscribed: set[str]) -> bool:
+    return perspective.names == _get_names(projection, perspective.names) and not _needs_preparing(
+        projection, perspective, subscribed
+    )
+
+
+def _needs_preparing(projection: Projection, perspective: Perspective, subscribed: set[str]) -> bool:
+    return (
+        perspective.stage == Stage.RETIRED
+        or (projection.is_sequential and not perspective.is_sequential)
+        or not subscribed.issuperset(registry.with_other_names(projection.event_types))
+    )
+
+
+@transaction.atomic
+def _store(projection: Projection) -> Perspective:
+    set_lock_timeout(LOCK_TIMEOUT_SECONDS)
+    execute("SELECT pg_advisory_xact_lock(hashtext('queues.subscribe'))")
+    adopt_subscriptions()
+    keys = [match.key for match in _find_matches(projection, list(Perspective.objects.all()))]
+    matches = list(Perspective.objects.filter(key__in=keys).order_by("key").select_for_update())
+    if matches:
+        perspective = _merge(projection, matches)
+    else:
+        start_position = events.next_position() if projection.start == "now" else 0
+        perspective = Perspective(key=projection.perspective, names=[], is_new=True, start_position=start_position)
+    perspective.names = _get_names(projection, perspective.names)
+    perspective.save()
+    subscribed = set(perspective.subscriptions.values_list("event_type", flat=True))
+    if _needs_preparing(projection, perspective, subscribed):
+        _prepare(projection, perspective, subscribed)
+    return perspective
+
+
+def _merge(projection: Projection, matches: list[Perspective]) -> Perspective:
+    """Choose the row that continues. There are several if a rename was first deployed without its declaration."""
+    if len(matches) == 1:
+        return matches[0]
+    started = [match for match in matches if match.cursors.exists()]
+    chosen = min(matches, key=lambda match: (match not in started, match.stage == Stage.RETIRED, match.is_new))
+    names = [*projection.names, *(name for match in matches for name in match.names)]
+    for other in matches:
+        if other is chosen:
+            continue
+        # Without names, no build runs it again. One that has run may have letters, so a person must retire it.
+        other.names = []
+        catch_up.stop_running(other, Stage.RETIRED if other.is_new else Stage(other.stage))
+    chosen.names = list(dict.fromkeys(names))
+    if len(started) > 1:
+        chosen.rebuild_reason = RebuildReason.TWO_NAMES
+    return chosen
+
+
+def _prepare(projection: Projection, perspective: Perspective, subscribed: set[str]) -> None:
+    """Record what a catch-up has to do about a new, returned or changed perspective."""
+    was_retired = perspective.stage == Stage.RETIRED
+    # After this, no drainer can commit another event, so the cursors show whether any has been applied.
+    catch_up.stop_running(perspective, Stage.PREPARING)
+    has_started = perspective.cursors.exists()
+    if was_retired:
+        perspective.is_new = True
+        perspective.subscriptions.filter(check_after=None).update(catch_up_after=perspective.start_position)
+    if projection.is_sequential and not perspective.is_sequential:
+        perspective.is_sequential = True
+        if has_started:
+            perspective.rebuild_reason = RebuildReason.RAN_IN_PARALLEL
+    for event_type in sorted(registry.with_other_names(projection.event_types).keys() - subscribed):
+        subscription = PerspectiveSubscription(perspective_name=perspective.key, event_type=event_type)
+        if has_started:
+            subscription.check_after = get_start_position(projection, perspective)
+        else:
+            subscription.catch_up_after = perspective.start_position
+        subscription.save()
+    perspective.save()
+
+
+def adopt_subscriptions() -> None:
+    """Create the perspectives that version 0.2.0 or a SQL client has subscribed. Earlier events are not replayed."""
+    unknown = PerspectiveSubscription.objects.exclude(perspective_name__in=Perspective.objects.values("key"))
+    for key, subscribed_at in unknown.values_list("perspective_name").annotate(Min("created_at")):
+        types = unknown.filter(perspective_name=key).values("event_type")
+        later = StoredEvent.objects.filter(event_type__in=types, created_at__gte=subscribed_at)
+        first_position = later.aggregate(first=Min("position", default=events.next_position()))["first"]
+        Perspective.objects.get_or_create(key=key, defaults={"names": [key], "start_position": first_position - 1})
+
+
+def retire(perspective: Perspective, *, event_type: str = "", closed_event_ids: Collection[UUID] = ()) -> None:
+    """Stop queueing events for a perspective, which the caller has locked. Its cursors and read model are kept.
+
+    Args:
+        perspective: The perspective.
+        event_type: Retire only this type. Drainers discard those of its events that are already queued.
+        closed_event_ids: The events whose letters the caller gives up only because of the retirement. Unlike other
+            events that were given up, they are applied if the subscription returns.
+    """
+    if event_type:
+        perspective.subscriptions.filter(event_type=event_type).delete()
+        if events.has_applied(perspective.key, event_type, after=perspective.start_position):
+            perspective.rebuild_reason = RebuildReason.TYPE_RETIRED
+    else:
+        catch_up.stop_running(perspective, Stage.RETIRED)
+        perspective.catch_up_total = None
+        if any(is_overtaken(perspective, event_id) for event_id in closed_event_ids):
+            perspective.rebuild_reason = RebuildReason.OVERTAKEN
+    perspective.save()
+    DeadEvent.objects.filter(perspective_name=perspective.key, event_id__in=closed_event_ids).delete()
+    delete_retired_events()
+    wakeups.wake(PERSPECTIVES)
+
+
+def get_retired_events() -> QuerySet[PerspectiveEvent]:
+    """Return the events that are still queued for retired perspectives, except recoveries of their letters."""
+    retired = Perspective.objects.filter(stage=Stage.RETIRED)
+    return PerspectiveEvent.objects.filter(
+        perspective_name__in=retired.values("key"), processed_at=None, dead_letter_id=None
+    )
+
+
+@transaction.atomic
+def delete_retired_events() -> None:
+    """Delete a batch of `get_retired_events`. They stay in the event store."""
+    for perspective in Perspective.objects.filter(stage=Stage.RETIRED).select_for_update(skip_locked=True):
+        batch = get_retired_events().filter(perspective_name=perspective.key).values("pk")[:DELETE_BATCH_SIZE]
+        PerspectiveEvent.objects.filter(pk__in=batch).delete()
+        if not perspective.queued_events.exists():
+            Arrival.objects.filter(queue=perspective.queue.name, dead_letter_id=None).delete()
+            Stream.objects.filter(queue=perspective.queue.name, held_by=None).delete()

@@ -1,0 +1,100 @@
+-- Applying an event, and queueing the events of a catch-up. p_key is a perspective's key.
+
+-- Returns the key of the advisory lock that keeps drainers away from a stream, or from all streams, during a rebuild.
+CREATE FUNCTION queues_rebuild_lock(p_key text, p_stream_id uuid) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended('queues.perspective:' || p_key || ':' || p_stream_id::text, 0)
+$$;
+
+-- Prevents a rebuild until the transaction ends, and returns the highest version of the stream that the perspective
+-- has applied, or 0. Returns NULL if a rebuild is in progress.
+--
+-- The locks are shared, so a frozen drainer whose lease has expired does not block the drainer that takes over.
+CREATE FUNCTION queues_start_applying(p_key text, p_stream_id uuid) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    IF NOT (pg_try_advisory_xact_lock_shared(queues_rebuild_lock(p_key, {{all_streams}}))
+            AND pg_try_advisory_xact_lock_shared(queues_rebuild_lock(p_key, p_stream_id))) THEN
+        RETURN NULL;
+    END IF;
+    RETURN coalesce(
+        (SELECT c.version FROM wh_perspective_cursors c WHERE c.stream_id = p_stream_id AND c.perspective_name = p_key), 0);
+END $$;
+
+-- Returns the queue position that a catch-up gives to the event at p_event_position. It is negative, and so precedes
+-- the positions of the events that are queued when they are appended.
+CREATE FUNCTION queues_catch_up_position(p_event_position bigint) RETURNS bigint
+LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+    SELECT p_event_position - 1000000000000000
+$$;
+
+-- Returns the first p_limit events of a type in the range of positions (p_after, p_end], with these facts:
+--     is_dead: the perspective has dead-lettered the event, and has not applied it since.
+--     is_queued: the event is in the perspective's queue.
+--     is_passed: the perspective's cursor is at or beyond the event.
+-- Locks nothing.
+CREATE FUNCTION queues_list_events(p_key text, p_type text, p_after bigint, p_end bigint, p_limit integer)
+RETURNS TABLE (
+    event_id uuid, stream_id uuid, "position" bigint, bytes integer, is_dead boolean, is_queued boolean, is_passed boolean
+) LANGUAGE sql STABLE AS $$
+    SELECT e.event_id, e.stream_id, e.position, coalesce(e.envelope_bytes, pg_column_size(e.event_data)),
+           (SELECT true FROM queues_dead_events d WHERE d.perspective_name = p_key AND d.event_id = e.event_id) IS TRUE,
+           (SELECT true FROM wh_perspective_events w
+             WHERE w.stream_id IN (e.stream_id, {{all_streams}}) AND w.perspective_name = p_key
+               AND w.event_id = e.event_id LIMIT 1) IS TRUE,
+           (SELECT c.version >= e.version FROM wh_perspective_cursors c
+             WHERE c.stream_id = e.stream_id AND c.perspective_name = p_key) IS TRUE
+      FROM wh_event_store e
+     WHERE e.event_type = p_type AND e.position > p_after AND e.position <= p_end
+     ORDER BY e.position
+     LIMIT p_limit
+$$;
+
+-- Examines up to p_limit events of a type after the position p_after, and queues those that a perspective lacks.
+-- Returns the position to continue after, or NULL at the end. The caller has locked the perspective.
+CREATE FUNCTION queues_enqueue_earlier_events(p_key text, p_type text, p_after bigint, p_limit integer) RETURNS bigint
+LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_perspective queues_perspectives;
+    v_position bigint;
+BEGIN
+    SELECT * INTO v_perspective FROM queues_perspectives p WHERE p.key = p_key;
+    WITH batch AS MATERIALIZED (
+        SELECT * FROM queues_list_events(p_key, p_type, p_after, v_perspective.end_position, p_limit)
+    ), queued AS (
+        INSERT INTO wh_perspective_events (event_work_id, stream_id, perspective_name, event_id, envelope_bytes, position)
+        SELECT gen_random_uuid(), queues_queue_stream(v_perspective.is_sequential, e.stream_id), p_key, e.event_id,
+               e.bytes, queues_catch_up_position(e.position)
+          FROM batch e WHERE NOT (e.is_dead OR e.is_queued OR e.is_passed)
+            ON CONFLICT DO NOTHING
+    )
+    SELECT max(e.position) INTO v_position FROM batch e HAVING count(*) = p_limit;
+    RETURN v_position;
+END $$;
+
+-- Moves up to p_limit events that were already queued to the stream and position that a catch-up would give them.
+-- Returns true if more may remain. Locks: those events. The caller has locked the perspective.
+CREATE FUNCTION queues_reorder_events(p_key text, p_limit integer) RETURNS boolean LANGUAGE plpgsql{{planned}} AS $$
+DECLARE
+    v_perspective queues_perspectives;
+    v_ids uuid[];
+BEGIN
+    SELECT * INTO v_perspective FROM queues_perspectives p WHERE p.key = p_key;
+    v_ids := ARRAY(
+        SELECT w.event_work_id FROM wh_perspective_events w
+         CROSS JOIN LATERAL (SELECT * FROM wh_event_store e WHERE e.event_id = w.event_id LIMIT 1) e
+         WHERE w.perspective_name = p_key AND w.processed_at IS NULL
+           AND (w.position >= 0 OR (w.stream_id = {{all_streams}}) <> v_perspective.is_sequential)
+           AND (w.position >= 0 OR w.stream_id <> queues_queue_stream(v_perspective.is_sequential, e.stream_id))
+           AND e.position <= v_perspective.end_position
+         LIMIT p_limit);
+    WITH moved AS (
+        UPDATE wh_perspective_events w
+           SET (stream_id, position) = (
+               SELECT queues_queue_stream(v_perspective.is_sequential, e.stream_id), queues_catch_up_position(e.position)
+                 FROM wh_event_store e WHERE e.event_id = w.event_id)
+         WHERE w.event_work_id = ANY (v_ids)
+        RETURNING w.stream_id, w.dead_letter_id
+    )
+    INSERT INTO wh_arrivals (queue, stream_id, dead_letter_id)
+    SELECT DISTINCT 'wh_perspective_events:' || p_key, m.stream_id, m.dead_letter_id FROM moved m;
+    RETURN cardinality(v_ids) = p_limit;
+END $$;
