@@ -27,6 +27,8 @@ ON_REQUEST = {
     "idle_recycled": "tests.bench.incidents.idle_recycled",
     "busy_alert_recycled": "tests.bench.incidents.busy_alert_recycled",
     "bad_letters": "tests.bench.incidents.bad_letters",
+    "appends": "tests.bench.perspectives.appends",
+    "catch_up": "tests.bench.perspectives.catch_up",
     "celery_preview": "tests.bench.previews.celery_preview",
     "celery_capture": "tests.bench.capture.celery_capture",
     "celery_capture_50ms": "tests.bench.capture.celery_capture_50ms",

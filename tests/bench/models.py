@@ -6,3 +6,10 @@ class Effect(models.Model):
 
     number = models.IntegerField()
     stream = models.TextField(null=True)
+
+
+class OrderTotal(models.Model):
+    """The read model of the perspective benchmarks."""
+
+    stream_id = models.UUIDField(primary_key=True)
+    cents = models.BigIntegerField(default=0)
