@@ -85,7 +85,7 @@ def apply_events(case: str) -> None:
         subscribe()
         perspective = Perspective.objects.get(key=case)
         while perspective.stage != Stage.RUNNING or perspective.queued_events.exists():
-            call_command("queues", "drain", "perspective", "--until-empty", stdout=StringIO())
+            call_command("queues", "drain", "perspectives", "--until-empty", stdout=StringIO())
             perspective.refresh_from_db()
     seconds = time.monotonic() - started
     # `getrusage` would include the peak of the parent process.
