@@ -133,7 +133,7 @@ def _list_event_backlogs() -> list[_Backlog]:
     backlogs = []
     for perspective, name in rows.values_list("perspective_name", "type").distinct():
         projection = registry.projection(perspective)
-        is_handled = projection is not None and name in projection.event_types
+        is_handled = projection is not None and name in registry.with_other_names(projection.event_types)
         backlogs.append(_Backlog(name, rows.filter(perspective_name=perspective, type=name), is_handled))
     return backlogs
 

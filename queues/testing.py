@@ -45,7 +45,7 @@ def run(
     handler = registry.get(message_type)
     if handler is None or handler.hook_for is not None:
         raise NoHandler(f"No handler is registered for {message_type}.")
-    message = _build_message(handler, INBOX, message_type, payload, attempts=attempts, delays=delays)
+    message = _build_message(handler, INBOX, handler.type, payload, attempts=attempts, delays=delays)
     return call(handler.function, message._replace(id=message_id or message.id, headers=headers or {}))
 
 
@@ -64,9 +64,10 @@ def apply(
         NoHandler: No projection applies this type of event to the perspective.
     """
     projection = registry.projection(perspective)
-    if projection is None or event_type not in projection.event_types:
+    applied_types = registry.with_other_names(projection.event_types) if projection else {}
+    if projection is None or event_type not in applied_types:
         raise NoHandler(f"No projection applies {event_type} to {perspective}.")
-    message = _build_message(projection.handler, PERSPECTIVES, event_type, data)
+    message = _build_message(projection.handler, PERSPECTIVES, applied_types[event_type], data)
     meta = message.meta._replace(stream=str(stream), stream_id=stream_uuid(stream), version=version)
     return call(projection.handler.function, message._replace(headers=headers or {}, meta=meta))
 

@@ -1,0 +1,188 @@
+"""A sequential perspective applies the events of all streams in order, and is rebuilt as a whole."""
+
+from uuid import uuid4
+
+import pytest
+from django.core.management import CommandError, call_command
+
+from deadletters.letters.services.transitions import recover
+from deadletters.models import DeadLetter
+from queues import append_event
+from queues.core.messages import stream_uuid
+from queues.core.registry import registry
+from queues.core.sources import ALL_STREAMS, PERSPECTIVES, Queue
+from queues.models import PerspectiveEvent, RebuildReason
+from queues.perspectives import rebuild
+from queues.perspectives.status import State
+from queues.testing import drain
+from tests.support.claims import claim_messages
+from tests.support.locking import open_connection
+from tests.support.read_models import SALE, get_status, give_up, purge, sell, sell_with_sql
+
+
+def reset():
+    rebuild.reset(registry.projection("sales"), "sales")
+
+
+def test_one_drainer_at_a_time_has_the_events_of_all_streams(app):
+    app.deploy(app.declare())
+    sell(1)
+    claim_messages(Queue(PERSPECTIVES, "sales"))
+    sell(2)
+
+    drain()
+
+    assert app.read() == []
+
+
+def test_projection_sees_the_stream_of_its_event(project):
+    state = project(independent_streams=False)
+    append_event("a", "test.Happened", 1)
+    drain()
+
+    assert [(each.meta.stream, each.meta.stream_id) for each in state["applied"]] == [("a", stream_uuid("a"))]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_slow_commit_holds_up_nothing_and_is_not_missed(app):
+    app.deploy(app.declare())
+    with open_connection() as slow:
+        sell_with_sql(slow, 1)
+        sell(2)
+        drain()
+        assert app.read() == [2]
+    sell(3)
+    drain()
+
+    assert app.read() == [2, 1, 3]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_command_rebuilds_in_the_order_of_appending(app, sql):
+    app.deploy(app.declare())
+    for number, stream in enumerate("abcabcba"):
+        sell(number, stream=stream)
+    drain()
+    sql("UPDATE test_applied SET number = -1")
+
+    with pytest.raises(CommandError, match="--stream"):
+        call_command("queues", "rebuild", "sales", "--stream", "a")
+    call_command("queues", "rebuild", "sales")
+
+    assert (app.read(), get_status().state) == (list(range(8)), State.UP_TO_DATE)
+
+
+@pytest.mark.django_db(transaction=True)
+def test_command_fails_if_an_event_is_dead_lettered(app):
+    sell(1, 2)
+    app.broken = {2}
+    app.deploy(app.declare())
+
+    with pytest.raises(CommandError, match="dead letter"):
+        call_command("queues", "rebuild", "sales")
+
+    assert app.read() == [1]
+
+
+def test_rebuild_needs_a_reset_function(app):
+    app.deploy(app.declare(reset=None))
+    sell(1)
+    drain()
+
+    with pytest.raises(CommandError, match="reset="):
+        call_command("queues", "rebuild", "sales")
+
+    assert app.read() == [1]
+
+
+def test_versions_that_one_statement_lists_backwards_keep_their_order(app, sql):
+    app.deploy(app.declare())
+    sql(
+        "INSERT INTO wh_event_store (event_id, stream_id, event_type, event_data, version)"
+        " SELECT gen_random_uuid(), %s, %s, to_jsonb(n), n FROM generate_series(3, 1, -1) n",
+        uuid4(),
+        SALE,
+    )
+    drain()
+    assert app.read() == [1, 2, 3]
+
+    reset()
+    drain()
+    assert app.read() == [1, 2, 3]
+
+
+def test_letter_keeps_its_place_when_the_perspective_becomes_sequential_and_is_rebuilt(app):
+    app.deploy(app.declare(independent=None))
+    app.broken = {2}
+    sell(1, 2, 3)
+    drain()
+    sell(4)
+
+    app.deploy(app.declare())
+    drain()
+    assert sorted(app.read()) == [1, 3]
+    assert get_status().perspective.rebuild_reason == RebuildReason.RAN_IN_PARALLEL
+
+    reset()
+    drain()
+    assert (app.read(), get_status().state) == ([1], State.BLOCKED)
+
+    app.broken.clear()
+    recover(DeadLetter.objects.get().pk, "ann")
+    drain()
+    assert (app.read(), get_status().state) == ([1, 2, 3, 4], State.UP_TO_DATE)
+
+
+def test_rollback_to_an_undeclared_build_stays_sequential(app):
+    app.deploy(app.declare())
+    app.deploy(app.declare(independent=None))
+    sell(1)
+
+    assert PerspectiveEvent.objects.get().stream_id == ALL_STREAMS
+    with pytest.raises(CommandError, match="independent_streams"):
+        call_command("queues", "rebuild", "sales")
+
+
+def test_overtaken_event_asks_for_a_rebuild(app):
+    app.deploy(app.declare(after_death="continue"))
+    app.broken = {1}
+    sell(1, 2)
+    drain()
+    assert get_status().state == State.DEAD_LETTERS
+
+    app.broken.clear()
+    recover(DeadLetter.objects.get().pk, "ann")
+    drain()
+    assert (app.read(), get_status().state) == ([2, 1], State.NEEDS_REBUILD)
+
+    reset()
+    drain()
+    assert (app.read(), get_status().state) == ([1, 2], State.UP_TO_DATE)
+
+
+def test_rebuild_that_another_build_continues_asks_for_a_new_one(app, configure):
+    app.deploy(app.declare())
+    sell(1, 2)
+    reset()
+    assert State.REBUILDING in get_status().states
+
+    configure(GENERATION="next")
+    drain()
+
+    assert get_status().perspective.rebuild_reason == RebuildReason.BUILD_CHANGED
+
+
+@pytest.mark.django_db(transaction=True)
+def test_given_up_event_stays_out_of_a_rebuild_after_its_letter_is_purged(app, independent):
+    app.deploy(app.declare(independent=independent))
+    app.broken = {5000}
+    sell(100, 5000, 1, stream="a")
+    drain()
+    give_up(DeadLetter.objects.get())
+    purge(DeadLetter.objects.get())
+    drain()
+    app.broken.clear()
+
+    call_command("queues", "rebuild", "sales")
+
+    assert app.read() == [100, 1]

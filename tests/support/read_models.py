@@ -1,0 +1,106 @@
+"""An application whose builds can be swapped, and whose read models list the events that they have applied."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+from deadletters.operations.subscriptions import retire_subscription
+
+from deadletters.management.subcommands.base import SystemUser
+from deadletters.models import DeadLetter, Disposition, RecoveryStatus
+from queues import Terminal, append_event, projects, rename_type
+from queues.core.registry import registry
+from queues.db import execute, fetch_all
+from queues.models import ServiceInstance
+from queues.perspectives import subscribe
+from queues.perspectives.missing import find_missing_everywhere
+from queues.perspectives.status import Status, get_statuses
+from queues.store.controls import database_now
+from tests.support.triage import set_disposition
+
+SALE, REFUND = "test.Sale", "test.Refund"
+
+
+class Application:
+    """Each event's payload is a number. A projection fails on the numbers in `broken`."""
+
+    def __init__(self) -> None:
+        self.broken: set[int] = set()
+        self.build = ExitStack()
+
+    def declare(self, name="sales", *, table="sales", types=(SALE,), independent=False, **options):
+        """Return a declaration for `deploy`, of a perspective that writes to `table`."""
+
+        def apply(event):
+            assert event.type in types
+            execute("INSERT INTO test_applied VALUES (%s, %s, %s)", [table, event.meta.stream_id, event.payload])
+            if event.payload in self.broken:
+                raise Terminal("broken")
+
+        def rewind(stream_id):
+            execute("DELETE FROM test_applied WHERE name = %s AND stream_id = %s", [table, stream_id])
+
+        if independent is False:
+            options.setdefault("reset", partial(execute, "DELETE FROM test_applied WHERE name = %s", [table]))
+        else:
+            options.setdefault("rewind", rewind)
+        return partial(projects(name, *types, independent_streams=independent, **options), apply)
+
+    def deploy(self, *declarations, renames=()):
+        """Stop the previous build, and start one with these declarations and renamed types."""
+        self.build.close()
+        ServiceInstance.objects.all().delete()
+        self.build.enter_context(registry.temporary())
+        for former_name, name in renames:
+            rename_type(former_name, name)
+        for declare in declarations:
+            declare()
+        subscribe()
+
+    def read(self, table="sales") -> list[int]:
+        return [row.number for row in fetch_all("SELECT number FROM test_applied WHERE name = %s ORDER BY id", [table])]
+
+
+@contextmanager
+def create_application() -> Iterator[Application]:
+    execute("CREATE TABLE test_applied (name text, stream_id uuid, number integer, id serial)")
+    application = Application()
+    with application.build:
+        yield application
+    execute("DROP TABLE test_applied")
+
+
+def get_all_statuses() -> dict[str, Status]:
+    statuses = get_statuses(now=database_now(), missing=find_missing_everywhere())
+    return {name: status for status in statuses for name in status.perspective.names}
+
+
+def get_status(name="sales") -> Status:
+    return get_all_statuses()[name]
+
+
+def retire(key="sales", event_type=""):
+    retire_subscription(key=key, type=event_type, user=SystemUser())
+
+
+def get_open_letters():
+    letters = DeadLetter.objects.filter(recovery_status__in=(RecoveryStatus.PENDING, RecoveryStatus.HELD))
+    return letters.order_by("perspective_name", "envelope__event_data")
+
+
+def give_up(letter):
+    set_disposition(letter.pk, Disposition.MARK_PERMANENTLY_FAILED)
+
+
+def purge(letter):
+    assert fetch_all("SELECT * FROM deadletters_purge(%s)", [[letter.pk]])[0].outcome == "purged"
+
+
+def sell(*numbers, stream=None):
+    """Append a sale for each number, by default to a stream of its own."""
+    for number in numbers:
+        append_event(stream or f"order-{number}", SALE, number)
+
+
+def sell_with_sql(connection, number):
+    connection.execute("SELECT queues_append_event(gen_random_uuid(), gen_random_uuid(), %s, %s)", [SALE, str(number)])
