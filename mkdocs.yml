@@ -62,6 +62,7 @@ nav:
           - how-to/outbox.md
           - how-to/perspectives.md
           - how-to/hooks.md
+          - how-to/changes.md
           - how-to/testing.md
           - how-to/replay.md
       - Connect existing systems:
