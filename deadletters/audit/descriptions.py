@@ -139,6 +139,7 @@ ACTIONS = {
     "change_pause": (gettext_lazy("Change pause"), gettext_lazy("Changed the pause of %(pause_target)s")),
     "resume": (gettext_lazy("Resume queue"), gettext_lazy("Resumed %(pause_target)s")),
     "retry_destination": (gettext_lazy("Retry destination"), gettext_lazy("Retried destination %(destination)s")),
+    "retire_subscription": (gettext_lazy("Retire subscription"), gettext_lazy("Retired %(kind)s %(subscription)s")),
     "save_view": (gettext_lazy("Save view"), gettext_lazy("Saved the view “%(view)s”")),
     "change_view": (gettext_lazy("Change view"), gettext_lazy("Changed the view “%(view)s”")),
     "remove_view": (gettext_lazy("Remove view"), gettext_lazy("Removed the view “%(view)s”")),
@@ -202,12 +203,13 @@ def describe(action: OperatorAction) -> str:
         values[name] = get_label(values[name])
     source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
+    values["subscription"] = " → ".join(filter(None, (values["type"], values["perspective"])))
     summary = _get_summary_format(code, before, after) % values
 
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
-    if code in ("bulk_triage", "run_start", "run_end_wait", "run_stop", "download_payload"):
+    if code in ("bulk_triage", "run_start", "run_end_wait", "run_stop", "download_payload", "retire_subscription"):
         return ", ".join([summary, *_format_counts(after)])
     return summary
 

@@ -27,6 +27,7 @@ _BUDGETS = (
     "deadletters.groups.rollup.DESCRIBE_SECONDS",
     "deadletters.letters.queries.rows.MASKING_SECONDS",
     "deadletters.letters.store.COUNTS_TIMEOUT_SECONDS",
+    "deadletters.operations.subscriptions.LOCK_TIMEOUT_SECONDS",
     "deadletters.payloads.secrets.PAGE_SECONDS",
     "deadletters.policies.simulate.SIMULATE_SECONDS",
     "deadletters.recovery.duplicates.LOCK_TIMEOUT_SECONDS",

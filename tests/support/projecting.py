@@ -4,7 +4,7 @@ import json
 
 from queues import append_event
 from queues.core.messages import stream_uuid
-from queues.models import InboxMessage, PerspectiveCursor
+from queues.models import InboxMessage, PerspectiveCursor, ServiceInstance
 
 PERSPECTIVES = "wh_perspective_events"
 UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
@@ -29,3 +29,9 @@ def committed_versions():
 
 def get_cursor(stream, perspective="totals"):
     return PerspectiveCursor.objects.get(stream_id=stream_uuid(stream), perspective_name=perspective)
+
+
+def remove_handlers(handlers):
+    """Deploy a build without handlers, projections or hooks, and let the old build's workers stop."""
+    handlers.__init__()
+    ServiceInstance.objects.all().delete()
