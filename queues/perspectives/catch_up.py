@@ -88,6 +88,7 @@ def _find_end(perspective: Perspective) -> bool:
         if not _have_transactions_ended(perspective, include_snapshots=True):
             return False
         perspective.end_position, perspective.awaited_transactions = events.next_position(), None
+        perspective.save()  # The SQL of the later steps reads the row.
     return _have_transactions_ended(perspective, include_snapshots=False)
 
 
