@@ -35,7 +35,7 @@ def test_one_drainer_at_a_time_has_the_events_of_all_streams(app):
     assert app.read() == []
 
 
-def test_projection_sees_the_stream_of_its_event(project):
+def test_projection_sees_the_stream_of_its_event(db, project):
     state = project(independent_streams=False)
     append_event("a", "test.Happened", 1)
     drain()
