@@ -88,7 +88,10 @@ def check_database_settings(**_: Any) -> list[CheckMessage]:
     messages: list[CheckMessage] = []
     if misrouted := sorted({model._meta.app_label for model in apps.get_models() if _is_misrouted(model)}):
         message = f"A database router keeps models of {' and '.join(misrouted)} away from the default database."
-        hint = 'Put "queues.routers.DefaultDatabaseRouter" first in DATABASE_ROUTERS.'
+        hint = (
+            'Put "queues.routers.DefaultDatabaseRouter" first in DATABASE_ROUTERS. The allow_migrate() of later '
+            "routers must not refuse these apps on the default database. With django-tenants, add them to SHARED_APPS."
+        )
         messages.append(checks.Error(message, hint=hint, id="queues.E003"))
     options = connection.settings_dict["OPTIONS"]
     if options.get("isolation_level", IsolationLevel.READ_COMMITTED) != IsolationLevel.READ_COMMITTED:
@@ -134,9 +137,12 @@ def check_broker_limits(**_: Any) -> list[CheckMessage]:
 
 
 def _is_misrouted(model: type[Model]) -> bool:
+    # django-tenants also runs checks inside a tenant, where its router rightly refuses the shared apps.
+    public_schema = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
+    is_in_tenant = getattr(connection, "schema_name", public_schema) != public_schema
     return model._meta.app_label in APP_LABELS and not (
         router.db_for_read(model) == router.db_for_write(model) == DEFAULT_DB_ALIAS
-        and router.allow_migrate_model(DEFAULT_DB_ALIAS, model)
+        and (is_in_tenant or router.allow_migrate_model(DEFAULT_DB_ALIAS, model))
     )
 
 

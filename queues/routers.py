@@ -20,4 +20,5 @@ class DefaultDatabaseRouter:
     db_for_write = db_for_read
 
     def allow_migrate(self, db: str, app_label: str, **_: Any) -> bool | None:
-        return db == DEFAULT_DB_ALIAS if app_label in APP_LABELS else None
+        # Never True: a later router may choose among the schemas of the default database, as django-tenants does.
+        return False if app_label in APP_LABELS and db != DEFAULT_DB_ALIAS else None

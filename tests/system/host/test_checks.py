@@ -124,12 +124,20 @@ def test_unsupported_database_option_is_reported(monkeypatch, name, value, check
     assert get_check_ids() == {check_id}
 
 
-@pytest.mark.parametrize("router", [ReplicaRouter("queues"), ReplicaRouter("deadletters"), NoMigrationsRouter()])
+@pytest.mark.parametrize("router", [ReplicaRouter("queues"), ReplicaRouter("deadletters")])
 def test_router_is_reported_unless_ours_comes_first(settings, router):
     settings.DATABASE_ROUTERS = [router]
     assert "queues.E003" in get_check_ids()
 
     settings.DATABASE_ROUTERS = ["queues.routers.DefaultDatabaseRouter", router]
+    assert get_check_ids() == set()
+
+
+def test_later_router_can_refuse_migrations_and_is_reported_outside_tenants(settings, monkeypatch):
+    settings.DATABASE_ROUTERS = ["queues.routers.DefaultDatabaseRouter", NoMigrationsRouter()]
+    assert get_check_ids() == {"queues.E003"}
+
+    monkeypatch.setattr(connection, "schema_name", "acme", raising=False)  # As django-tenants does.
     assert get_check_ids() == set()
 
 
