@@ -11,6 +11,7 @@ from celery import current_app, schedules
 from celery.beat import Service
 from celery.schedules import BaseSchedule
 from django.apps import apps
+from django.db.models import Exists, Q
 from django.db.models.functions import Now
 from django.utils import timezone
 
@@ -19,6 +20,8 @@ from queues.conf import DEFAULT_CELERY_QUEUES, conf
 TICK_TASK = "queues.tick"
 QUEUE_HEADER = "configured_queue"
 """A django-celery-beat row has the name from CELERY_QUEUES in this header. Any other queue was chosen in the admin."""
+ENTRY_HEADER = "configured_task"
+"""A django-celery-beat row has its original task in this header, which identifies it whatever else is edited."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,18 +74,21 @@ class Timetable:
 
 def get_timetable(entry: Entry) -> Timetable:
     """Return an entry's timetable, as an administrator or `beat_schedule` has changed it. Makes at most one query."""
-    override = current_app.conf.beat_schedule.get(entry.name)
-    configured = [schedules.maybe_schedule(override["schedule"] if override else entry.interval_seconds)]
-    if override and override["task"] != entry.task:
+    overrides = _get_overrides(entry, current_app)
+    intervals = [override["schedule"] for override in overrides.values()] or [entry.interval_seconds]
+    configured = [schedules.maybe_schedule(interval) for interval in intervals]
+    if any(override["task"] != entry.task for override in overrides.values()):
         return Timetable(schedules=[])
     if not apps.is_installed("django_celery_beat"):
         return Timetable(schedules=configured)
     from django_celery_beat import models
 
     rows = models.PeriodicTask.objects.filter(task=entry.task).select_related("interval", "crontab", "solar", "clocked")
+    if overrides and entry.name not in overrides:  # The row of a renamed override replaces the default row.
+        rows = rows.exclude(Exists(rows.filter(name__in=overrides)), name=entry.name)
     active = list(rows.filter(enabled=True).exclude(expires__lte=Now()).exclude(start_time__gt=Now()))
     # The database scheduler copies `beat_schedule` to the rows. Other schedulers never run a row.
-    if override and active and not any(row.last_run_at for row in active):
+    if overrides and active and not any(row.last_run_at for row in active):
         return Timetable(schedules=configured)
     usable = []
     for row in active:
@@ -91,6 +97,15 @@ def get_timetable(entry: Entry) -> Timetable:
             row.schedule.remaining_estimate(timezone.now())
             usable.append(row.schedule)
     return Timetable(schedules=usable)
+
+
+def _get_overrides(entry: Entry, app: Any) -> dict[str, Any]:
+    """Return the items of `beat_schedule` that replace an entry: the one with its name, or else those with its task."""
+    items = app.conf.beat_schedule
+    if entry.name in items:
+        return {entry.name: items[entry.name]}
+    reserved = {other.name for other in get_entries()}
+    return {name: item for name, item in items.items() if item.get("task") == entry.task and name not in reserved}
 
 
 def get_tick() -> Entry:
@@ -105,7 +120,7 @@ def get_entries() -> list[Entry]:
 
 
 def add_to_beat(sender: Service, **_: Any) -> None:
-    """Handle `beat_init`: add the tasks to the scheduler, unless `beat_schedule` already has their names."""
+    """Handle `beat_init`: add the tasks to the scheduler, unless `beat_schedule` overrides them."""
     scheduler = sender.scheduler
     if apps.is_installed("django_celery_beat"):
         from django_celery_beat.schedulers import DatabaseScheduler
@@ -123,7 +138,7 @@ def add_to_beat(sender: Service, **_: Any) -> None:
                 "last_run_at": sender.app.now() - timedelta(seconds=task.interval_seconds),
             }
             for task in get_entries()
-            if task.name not in sender.app.conf.beat_schedule
+            if not _get_overrides(task, sender.app)
         }
     )
 
@@ -131,21 +146,17 @@ def add_to_beat(sender: Service, **_: Any) -> None:
 def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
     """Create the missing django-celery-beat rows, if that app is installed. Intervals are rounded to whole seconds.
 
-    Existing rows follow a renamed queue, and keep an administrator's edits.
+    Existing rows follow a renamed queue, and keep an administrator's edits, including a new name.
     """
     if not apps.is_installed("django_celery_beat"):
         return
     from django_celery_beat import models
 
-    existing = models.PeriodicTask.objects.in_bulk([task.name for task in get_entries()], field_name="name")
     for task in get_entries():
         if task.task.partition(".")[0] in exclude_apps:
             continue
-        if row := existing.get(task.name):
-            headers = json.loads(row.headers or "{}")
-            if task.queue != row.queue == headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[task.role]):
-                row.queue, row.headers = task.queue, json.dumps({**headers, QUEUE_HEADER: task.queue})
-                row.save(update_fields=["queue", "headers"])
+        if row := _find_row(task):
+            _update_row(row, task)
             continue
         seconds = max(round(task.interval_seconds), 1)
         # IntervalSchedule has no unique constraint, so get_or_create() fails if the host project has duplicates.
@@ -156,10 +167,37 @@ def create_database_entries(*, exclude_apps: Collection[str] = ()) -> None:
                 "task": task.task,
                 "interval": intervals.filter(**lookup).first() or intervals.create(**lookup),
                 "queue": task.queue,
-                "headers": json.dumps({QUEUE_HEADER: task.queue}),
+                "headers": json.dumps({QUEUE_HEADER: task.queue, ENTRY_HEADER: task.task}),
                 "start_time": timezone.now() - timedelta(seconds=seconds),
             },
         )
+
+
+def _find_row(entry: Entry) -> Any:
+    """Return an entry's django-celery-beat row by its name, its header or else its task, or None if it has none."""
+    from django_celery_beat import models
+
+    rows = models.PeriodicTask.objects.order_by("pk")
+    is_reserved = Q(name__in=[other.name for other in get_entries()]) | Q(headers__contains=ENTRY_HEADER)
+    return (
+        rows.filter(name=entry.name).first()
+        or rows.filter(headers__contains=ENTRY_HEADER).filter(headers__contains=json.dumps(entry.task)).first()
+        or rows.filter(task=entry.task).exclude(is_reserved).first()
+    )
+
+
+def _update_row(row: Any, entry: Entry) -> None:
+    """Mark a row as the entry's, and follow a renamed queue. A row with invalid headers is left alone."""
+    try:
+        stored = {**json.loads(row.headers or "{}")}
+    except (ValueError, TypeError):
+        return
+    headers = {**stored, ENTRY_HEADER: entry.task}
+    if entry.queue != row.queue == headers.get(QUEUE_HEADER, DEFAULT_CELERY_QUEUES[entry.role]):
+        row.queue = headers[QUEUE_HEADER] = entry.queue
+    if headers != stored:
+        row.headers = json.dumps(headers)
+        row.save(update_fields=["queue", "headers"])
 
 
 def delete_database_entries(app_label: str) -> None:

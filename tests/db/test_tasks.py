@@ -7,6 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from celery import current_app
+from celery.beat import Scheduler
 from django.core.management import call_command
 from django.utils import timezone
 from django_celery_beat.models import CrontabSchedule, IntervalSchedule, PeriodicTask
@@ -30,7 +31,7 @@ from deadletters.recovery import builds, scheduler
 from deadletters.standalone.celery import app
 from queues import periodic
 from queues.models import DueWork
-from queues.schedule import create_database_entries
+from queues.schedule import add_to_beat, create_database_entries
 from queues.tasks import tick
 from tests.support.connectors import configure_memory_connector
 from tests.support.factories import NOON, create_letter
@@ -106,6 +107,46 @@ def test_periodic_tasks_follow_renamed_queues_unless_edited(settings):
         create_database_entries()
 
         assert dict(rows.exclude(queue=name).values_list("task", "queue")) == {"queues.tick": "slow"}
+
+
+@pytest.mark.parametrize("task", ["queues.tick", "deadletters.recover_due"])
+@pytest.mark.parametrize("edit", [{}, {"headers": "{}"}, {"headers": "{"}, {"task": "shop.x"}, {"task": "queues.tick"}])
+def test_renamed_row_is_not_created_again(task, edit):
+    PeriodicTask.objects.filter(task=task).update(name="renamed", enabled=False, **edit)
+    rows = PeriodicTask.objects.values_list("name", "task", "enabled")
+    before = set(rows)
+
+    create_database_entries()
+
+    assert set(rows.all()) == before
+
+
+@pytest.mark.parametrize("has_rows", [True, False])
+def test_renamed_override_governs_recovery(has_rows, monkeypatch):
+    monkeypatch.setattr("queues.schedule.apps", SimpleNamespace(is_installed=lambda _: has_rows))
+    entry = {"task": "deadletters.recover_due", "schedule": 3600}
+    monkeypatch.setitem(current_app.conf.beat_schedule, "hourly", entry)
+    ModelEntry.from_entry("hourly", app=app, **entry)
+    edit_schedule(last_run_at=timezone.now())
+
+    assert (is_recovered_after(minutes=59), is_recovered_after(minutes=61)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("name", "task", "added"),
+    [
+        ("renamed", "deadletters.recover_due", "queues.tick"),
+        ("renamed", "queues.tick", "deadletters.recover_due"),
+        ("dead letters: recover due letters", "queues.tick", "queues.tick"),
+    ],
+)
+def test_beat_adds_only_entries_without_an_override(name, task, added, monkeypatch):
+    monkeypatch.setitem(app.conf.beat_schedule, name, {"task": task, "schedule": 3600})
+    beat = Scheduler(app, lazy=True)
+
+    add_to_beat(SimpleNamespace(app=app, scheduler=beat))
+
+    assert [entry.task for entry in beat.schedule.values()] == [added]
 
 
 def test_missed_schedule_runs_once():
