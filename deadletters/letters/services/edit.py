@@ -51,6 +51,7 @@ class Draft:
         is_json: False if the payload is not JSON. `text` is then empty, and must be replaced entirely.
         secrets: The original values by mask number. Never send these to the client.
         parameters: The names of a task's positional arguments.
+        is_too_large: The payload was not loaded. As if it were not JSON, it must be replaced entirely.
     """
 
     row_version: int
@@ -58,6 +59,7 @@ class Draft:
     is_json: bool
     secrets: dict[int, Secret]
     parameters: str
+    is_too_large: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,8 +70,8 @@ class EditPreview:
     from_original: Sequence[DiffLine]
 
 
-def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_BYTES) -> Draft:
-    """Return the current payload in editable form.
+def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_BYTES, needs_text: bool = True) -> Draft:
+    """Return the current payload in editable form. Without `needs_text`, a larger payload gives an empty draft.
 
     Raises:
         PermissionDenied: The user may not edit payloads.
@@ -80,11 +82,24 @@ def get_draft(*, dead_letter_id: UUID, user: Any, max_bytes: int = MAX_PAYLOAD_B
     # Read the version first, so that a concurrent edit makes this draft stale instead of being overwritten.
     row_version = DeadLetter.objects.values_list("row_version", flat=True).get(pk=dead_letter_id)
     parameters = versions.get_parameters(dead_letter_id)
-    text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes, parameters)
+    is_too_large = False
+    try:
+        text, secrets, is_json = _load_masked(dead_letter_id, None, max_bytes, parameters)
+    except ValidationError:
+        if needs_text:
+            raise
+        text, secrets, is_json, is_too_large = "", {}, False, True
     # Our own handlers accept only JSON, so their other payloads can be replaced. Another system expects its format.
     if not is_json and (letter := get_letter(dead_letter_id)).origin and mask_letter(letter).payload.is_decoded:
         raise field_error("payload", _("cannot be edited: it is not JSON, and is only shown decoded"), code="decoded")
-    return Draft(row_version=row_version, text=text, is_json=is_json, secrets=secrets, parameters=parameters)
+    return Draft(
+        row_version=row_version,
+        text=text,
+        is_json=is_json,
+        secrets=secrets,
+        parameters=parameters,
+        is_too_large=is_too_large,
+    )
 
 
 def preview(
@@ -127,7 +142,7 @@ def edit_payload(*, user: Any, dead_letter_id: UUID, text: str, reason: str, row
     """
     actor = authorize_letter(user, EDIT.permission, dead_letter_id)
     reason = clean_reason(reason)
-    draft = get_draft(dead_letter_id=dead_letter_id, user=user)
+    draft = get_draft(dead_letter_id=dead_letter_id, user=user, needs_text=False)
     _value, payload = _validate_edit(dead_letter_id, draft, text, row_version)
     return save_version(dead_letter_id, actor, reason, row_version, payload=payload)
 
@@ -229,7 +244,10 @@ def _validate_edit(dead_letter_id: UUID, draft: Draft, text: str, row_version: i
     # Compare the masked forms. Comparing real values would confirm a correctly guessed secret.
     if draft.is_json and editable_json.dump_indented(value) == draft.text:
         raise field_error("payload", _("is unchanged"), code="unchanged")
-    check_task_edit(letter, draft.text, text)
+    masked = draft.text
+    if draft.is_too_large:  # Refuse secrets outside a task's arguments. `save_version` compares with the original.
+        masked = editable_json.dump_indented(editable_json.mask_new_secrets(value, draft.parameters))
+    check_task_edit(letter, masked, text)
     try:
         return value, encode_bytes(unmasked.encode(), limits=limits, keep_bytes=bool(draft.secrets))
     except InvalidMessage as error:

@@ -32,7 +32,7 @@ def handle_edit(context: Context) -> int:
     options = context.options
     if options.show and (options.row_version is not None or options.comment):
         raise UsageError("--row-version and --comment require --file, --set or --restore.")
-    draft = get_draft(dead_letter_id=options.id, user=context.user)
+    draft = get_draft(dead_letter_id=options.id, user=context.user, needs_text=bool(options.show or options.set))
     if options.show:
         result = {"row_version": draft.row_version, "is_json": draft.is_json, "payload": draft.text}
         context.write_result(result, draft.text)

@@ -93,7 +93,7 @@ def handle_recover(context: Context) -> int:
 def _recover_letter(context: Context, letter_id: UUID) -> int:
     if context.options.edited_file:
         authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)  # Before the edit is saved.
-        draft = get_draft(dead_letter_id=letter_id, user=context.user)
+        draft = get_draft(dead_letter_id=letter_id, user=context.user, needs_text=False)
         # Otherwise `recover` refuses below, and the same command must work once the flag is added.
         if context.options.acknowledge_warnings or not DeadLetter.objects.only("pk").get(pk=letter_id).get_warnings():
             edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)

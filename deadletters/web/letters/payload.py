@@ -50,7 +50,9 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     except ValidationError as exc:
         context |= {"restriction": error_message(exc), "unsaved_text": request.POST.get("payload")}
         if exc.error_dict["payload"][0].code == "too_large":
-            context["command"] = build_command("edit", letter.pk, show=True)
+            context["replace_command"] = build_command("edit", letter.pk, file="payload.json", comment="…")
+            can_show = (letter.envelope_bytes or 0) <= editing.MAX_PAYLOAD_BYTES
+            context["command"] = build_command("edit", letter.pk, show=True) if can_show else ""
         status = HTTPStatus.CONFLICT if is_post else HTTPStatus.OK
         return render(request, "deadletters/letters/edit.html", context, status=status)
 

@@ -131,3 +131,17 @@ def test_patch_can_change_only_the_arguments(memory, lead, operation, changed):
     result = patching.dry_run(run, Patch(json.dumps([operation])))
 
     assert (result.checked, result.changed) == (1, changed)
+
+
+@pytest.mark.slow
+def test_oversized_task_can_be_replaced_only_in_its_arguments(memory, lead):
+    plain, chained = add(memory, [[1], {}, None]), add(memory, TASK, headers={**HEADERS, "id": "2"})
+    for letter, canvas in ((plain, None), (chained, CANVAS)):
+        body = json.dumps([["x" * edit.MAX_PAYLOAD_BYTES], {}, canvas]).encode()
+        DeadLetter.objects.filter(pk=letter.pk).update(envelope_raw=body, envelope_bytes=len(body))
+
+    # Accepting the second would confirm the guess of a secret.
+    for letter, canvas in ((plain, {"chain": [REFUND]}), (chained, CANVAS)):
+        with pytest.raises(ValidationError):
+            save(letter, lead, [[2], {}, canvas])
+    assert save(plain, lead, [[2], {"password": "new"}, None]) == 2

@@ -210,3 +210,14 @@ def test_comparison_ignores_secrets(lead):
     lines = edits.compare(dead_letter_id=letter.pk, version=2, with_version=1, user=lead, max_bytes=10_000)
     changed = [line.text.strip() for line in lines if line.kind in ("added", "removed")]
     assert sorted(changed) == ['"city": "Bonn",', '"city": "Ulm",']
+
+
+def test_payload_over_the_size_limit_can_be_replaced_but_not_shown(lead, sql):
+    letter = create_letter(payload="{}")
+    set_raw(sql, letter, b" " * edits.MAX_PAYLOAD_BYTES + b"{}")
+
+    with pytest.raises(ValidationError):
+        edits.get_draft(dead_letter_id=letter.pk, user=lead)
+    edit(letter, '{"a": 1}', lead)
+
+    assert payload_of(letter) == {"a": 1}

@@ -272,6 +272,16 @@ def test_missing_letter_fails():
     assert "Not found" in result.err
 
 
+def test_oversized_payload_is_replaced_from_a_file(tmp_path):
+    letter = create_letter()
+    DeadLetter.objects.update(envelope_raw=b" " * 17_000_000 + b"1")
+    file = tmp_path / "payload.json"
+    file.write_text("2")
+
+    assert run("edit", letter.pk, f"--file={file}", "--comment=x").code == 0
+    assert DeadLetter.objects.get().edited_version == 2
+
+
 def test_edit_from_file_preserves_masked_values(tmp_path):
     letter = create_letter(payload='{"password": "hunter2!", "city": "Bonn"}')
     draft = parse_json_lines(run("edit", letter.pk, "--show", "--json"))[0]

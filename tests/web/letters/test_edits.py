@@ -149,7 +149,8 @@ def test_large_payload_is_referred_to_the_command_line(lead):
 
     response = lead.get(get_url("payload_edit", letter))
 
-    assert f"dead_letters edit {letter.pk} --show" in get_text(response, "main code:not(#health *)")
+    assert f"dead_letters edit {letter.pk} --show" in get_text(response, "[data-command=show]")
+    assert f"dead_letters edit {letter.pk} --file" in get_text(response, "[data-command=replace]")
     assert not select(response, "textarea")
 
 
