@@ -10,8 +10,16 @@ from asgiref.sync import sync_to_async
 from deadletters.common.text import is_storable_text
 from queues import circuits, wakeups
 from queues.conf import conf
-from queues.core.exceptions import DestinationTimeout, InvalidMessage, NoRoute, NotReady, PublishUnconfirmed
+from queues.core.exceptions import (
+    DestinationTimeout,
+    InvalidMessage,
+    NoRoute,
+    NotReady,
+    PublishUnconfirmed,
+    Unpublishable,
+)
 from queues.core.messages import MAX_NAME_LENGTH, NewMessage
+from queues.core.outcomes import Terminal
 from queues.core.sources import OUTBOX
 from queues.inbox import Receipt, SendOptions, build_row
 from queues.store import messages
@@ -37,10 +45,11 @@ def publish(
     is the payload as compact UTF-8 JSON, with dictionary keys in their original order.
 
     The other arguments are those of `send`, except that `message_id` is deduplicated only against messages that are
-    still in the outbox. After that, detecting duplicates is up to the receiver.
+    still in the outbox. After that, detecting duplicates is up to the receiver. Each destination needs its own id.
 
     Raises:
-        InvalidMessage: An argument is invalid. For the payload, the error names the offending field.
+        InvalidMessage: An argument is invalid. For the payload, the error names the offending field. Also raised if
+            the outbox has a message with this id for another destination.
     """
     if not is_storable_text(destination) or not 1 <= len(destination) <= MAX_NAME_LENGTH:
         raise InvalidMessage(f"the destination must be text of 1 to {MAX_NAME_LENGTH} characters")
@@ -82,6 +91,7 @@ def deliver(message: OutgoingMessage) -> None:
         DestinationTimeout: The destination has been unavailable for longer than TRANSPORT_MAX_WAIT_SECONDS.
         PublishUnconfirmed: The message may have been delivered.
         NoRoute: The destination has no transport.
+        Terminal: The message exceeds a limit of the destination, so another attempt cannot help.
     """
     transport = get_transport(message.destination)
     destination = message.destination or ""
@@ -96,6 +106,8 @@ def deliver(message: OutgoingMessage) -> None:
             circuits.record_success(destination)  # The problem is this message, not the destination.
             raise
         circuits.record_success(destination)
+    except Unpublishable as exc:
+        raise Terminal(exc) from exc
     except NotReady as exc:
         max_wait = conf().transport_max_wait_seconds
         if message.waited.total_seconds() > max_wait:

@@ -24,6 +24,10 @@ class Unpublishable(QueuesError):
     """The message exceeds a limit of the broker's protocol."""
 
 
+class MessageTooLarge(Unpublishable):
+    """The broker has refused the message because of its size."""
+
+
 class NotReady(QueuesError):
     """The destination is unavailable and certainly does not have the message, so no attempt is counted.
 

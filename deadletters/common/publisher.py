@@ -6,6 +6,7 @@ Publishing has two steps, so that a failure shows whether the broker may have th
 2. Send the message once and wait for the reply. A missing reply raises `PublishUnconfirmed`.
 """
 
+import re
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -15,7 +16,13 @@ from amqp.exceptions import ChannelError
 from kombu.connection import Connection
 from kombu.entity import Exchange
 
-from deadletters.common.exceptions import DestinationMissing, NotReady, PublishUnconfirmed, Unpublishable
+from deadletters.common.exceptions import (
+    DestinationMissing,
+    MessageTooLarge,
+    NotReady,
+    PublishUnconfirmed,
+    Unpublishable,
+)
 
 # AMQP 0-9-1 encodes names as short strings, and all headers must fit in one frame (128 KiB by default).
 MAX_NAME_BYTES = 255
@@ -23,6 +30,9 @@ MAX_HEADERS_BYTES = 100_000
 
 _TEMPORARY_REJECTIONS = {"MessageNacked", "OutOfMemoryError", "ReadOnlyError", "BusyLoadingError"}
 """Replies of a broker that is full, read-only or still starting. They are named because redis is optional."""
+
+_SIZE_REJECTION = re.compile(r"message size \d+ is larger than|Protocol error: invalid bulk length")
+"""The replies of RabbitMQ and Redis to an oversized message. Neither has an error code for it."""
 
 
 class Publisher:
@@ -57,7 +67,7 @@ class Publisher:
             NotReady: The broker is unreachable, full or read-only.
             PublishUnconfirmed: The connection failed or timed out after sending began.
             DestinationMissing: The queue does not exist.
-            Unpublishable: The message exceeds a limit of the protocol.
+            Unpublishable: The message exceeds a limit of the protocol, or the broker's limit on its size.
         """
         if self._is_amqp:
             _check_amqp_limits(routing_key, headers)
@@ -80,9 +90,10 @@ class Publisher:
         except Exception as exc:
             if type(exc).__name__ in _TEMPORARY_REJECTIONS:
                 raise NotReady(f"The broker is not accepting messages: {str(exc) or type(exc).__name__}") from exc
-            if isinstance(exc, ChannelError):
-                raise  # The broker rejected this particular message, for example because of its size.
-            if isinstance(exc, (OSError, *self.connection.connection_errors)):
+            if _SIZE_REJECTION.search(str(exc)):
+                raise MessageTooLarge(f"The message is too large for the broker: {exc}") from exc
+            is_rejected = isinstance(exc, ChannelError)  # The broker has replied about this particular message.
+            if not is_rejected and isinstance(exc, (OSError, *self.connection.connection_errors)):
                 raise PublishUnconfirmed(f"The broker did not confirm the message: {exc}") from exc
             raise
         self._confirmed_at = time.monotonic()

@@ -51,6 +51,7 @@ _CLASSES: Mapping[FailureReason | None, str] = {
         urllib3.TimeoutError urllib3.ProtocolError urllib3.ProxyError urllib3.SSLError urllib3.MaxRetryError
         urllib3.NewConnectionError aiohttp.ClientConnectionError aiohttp.ClientPayloadError
     """,
+    FailureReason.MESSAGE_BODY_TOO_LARGE: "deadletters.MessageTooLarge",
     FailureReason.THROTTLED: "redis.OutOfMemoryError valkey.OutOfMemoryError rest_framework.Throttled",
     FailureReason.VALIDATION_ERROR: """
         django.ValidationError rest_framework.ValidationError pydantic.ValidationError pydantic_core.ValidationError

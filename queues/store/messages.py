@@ -10,9 +10,12 @@ from uuid import UUID
 
 from django.db import transaction
 
+from queues.core.exceptions import InvalidMessage
 from queues.core.messages import MAX_NAME_LENGTH
 from queues.core.registry import registry
 from queues.db import fetch_all
+
+MAX_INSERT_ATTEMPTS = 5
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,8 +82,22 @@ def insert(rows: Sequence[MessageRow]) -> set[UUID]:
 
 
 def insert_outgoing(row: MessageRow, destination: str) -> bool:
-    """Insert a message into the outbox. Return False if the outbox already has a message with its id."""
-    return bool(_insert(_INSERT_OUTBOX, [{**_serialize(row), "destination": destination}]))
+    """Insert a message into the outbox. Return False if it already has a message with this id and destination.
+
+    Raises:
+        InvalidMessage: The id belongs to a message for another destination.
+    """
+    for _ in range(MAX_INSERT_ATTEMPTS):  # The conflicting message can leave the outbox between the two statements.
+        if _insert(_INSERT_OUTBOX, [{**_serialize(row), "destination": destination}]):
+            return True
+        if queued := fetch_all("SELECT destination FROM wh_outbox WHERE message_id = %s", [row.message_id]):
+            if queued[0].destination == destination:
+                return False
+            raise InvalidMessage(
+                f'the id {row.message_id} is already queued for "{queued[0].destination}"; '
+                "give each destination its own id, such as uuid5(message_id, destination)"
+            )
+    raise InvalidMessage(f"the id {row.message_id} is in constant use by other messages")
 
 
 def _insert(statement: str, rows: Sequence[Mapping[str, Any]]) -> set[UUID]:

@@ -52,4 +52,5 @@ class Transport(Protocol):
         Raises:
             NotReady: The destination is unavailable and certainly does not have the message.
             PublishUnconfirmed: The message was sent, but no confirmation arrived.
+            Unpublishable: The message exceeds a limit of the destination. It is dead-lettered at once.
         """

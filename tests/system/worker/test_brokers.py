@@ -15,12 +15,14 @@ import pytest
 from django.db.models.functions import Now
 from kombu import Connection, Exchange, Producer, Queue
 
+from deadletters.letters.services import recover
 from deadletters.models import DeadLetter
 from deadletters.standalone.embedded.paths import DataPaths, make_data_dir
 from deadletters.standalone.embedded.services import create_services, lock_data_dir
 from deadletters.standalone.embedded.valkey import SETTINGS
 from queues import NewMessage, circuits, publish
 from queues.core.exceptions import ConsumerRejected, DestinationMissing, NotReady, PublishUnconfirmed
+from queues.core.outcomes import FailureReason, OutcomeKind
 from queues.core.sources import OUTBOX
 from queues.inbox import build_row
 from queues.models import DeliveryLogEntry, InboxMessage, OutboxMessage
@@ -30,6 +32,7 @@ from queues.testing import drain
 from queues.transports.consumers import open_consumer
 from queues.transports.kombu import KombuTransport, close_all
 from tests.support.brokers import build_outgoing, drop_replies
+from tests.support.editing import edit
 from tests.support.workers import eventually
 from tests.system.worker import rabbitmq
 
@@ -326,6 +329,30 @@ def test_publish_during_memory_alarm_is_unconfirmed(rabbit, short_timeout):
         rabbit.control("set_vm_memory_high_watermark", "0.4")
 
     transport.publish(build_outgoing(queue))
+
+
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True)
+def test_message_over_the_size_limit_gives_a_letter_at_once_and_can_be_repaired(rabbit, settings, admin_user):
+    queue = f"q-{uuid4()}"
+    open_consumer(rabbit.url, queue, declare=True).close()
+    settings.QUEUES = {**settings.QUEUES, "ROUTES": {queue: {"transport": "kombu", "url": rabbit.url}}}
+    close_all()  # A channel reads the limit when it opens.
+    rabbit.control("eval", "application:set_env(rabbit, max_message_size, 4096).")
+    try:
+        for payload in ("x" * 17_000_000, "next"):
+            publish("test.Good", payload, destination=queue, stream="order-1")
+
+        assert drain(OUTBOX).counts == {OutcomeKind.TERMINAL: 1, OutcomeKind.SUCCESS: 1}
+        letter = DeadLetter.objects.get()
+        assert (letter.failure_reason, letter.next_recovery_at) == (FailureReason.MESSAGE_BODY_TOO_LARGE, None)
+
+        edit(letter, '"small"', admin_user)
+        recover(dead_letter_id=letter.pk, user=admin_user, acknowledge_warnings=True)
+        assert drain(OUTBOX).counts == {OutcomeKind.SUCCESS: 1}
+    finally:
+        rabbit.control("eval", f"application:set_env(rabbit, max_message_size, {128 * 2**20}).")
+        close_all()
 
 
 @pytest.mark.slow

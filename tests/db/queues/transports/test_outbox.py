@@ -109,6 +109,24 @@ def test_duplicate_id_is_stored_once():
 
 
 @pytest.mark.django_db
+def test_queued_id_is_refused_for_another_destination():
+    message_id = publish("test.Paid", 1, destination="orders").message_id
+
+    with pytest.raises(InvalidMessage, match="orders"):
+        publish("test.Paid", 1, destination="billing.eu", message_id=message_id)
+
+    assert OutboxMessage.objects.get().destination == "orders"
+
+
+@pytest.mark.django_db
+def test_headers_over_the_size_limit_give_a_letter_at_once(routes):
+    routes({"orders": {"transport": "kombu", "url": "amqp://127.0.0.1:1//"}})
+    publish("test.Paid", 1, destination="orders", headers={f"h{n}": "x" * 7_000 for n in range(20)})
+
+    assert drain(OUTBOX).counts == {OutcomeKind.TERMINAL: 1}
+
+
+@pytest.mark.django_db
 def test_handled_id_is_not_received_again(handlers):
     received = []
     handles("test.Paid")(lambda message: received.append(message.id))

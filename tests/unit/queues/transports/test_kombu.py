@@ -108,6 +108,7 @@ def test_message_over_amqp_limit_is_unpublishable(headers, destination):
     ("error", "expected"),
     [
         *((error, PublishUnconfirmed) for error in (ConnectionResetError, TimeoutError)),
+        (ResponseError("Protocol error: invalid bulk length"), Unpublishable),
         *((error, NotReady) for error in (MessageNacked, OutOfMemoryError, ReadOnlyError)),
         *((error, error) for error in (PreconditionFailed, AccessRefused, ResponseError, ValueError, UnicodeError)),
     ],
