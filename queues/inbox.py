@@ -56,7 +56,8 @@ def send(
             dictionary keys may differ. Other objects are converted by the JSON_ENCODER setting; see `PayloadEncoder`.
         headers: Up to 100 string headers.
         stream: A name or UUID. Messages in the same stream are handled in order, one at a time.
-        delay: The time to wait before the first attempt.
+        delay: The time to wait before the first attempt. The message keeps its place in its stream, so later messages
+            of that stream wait at least as long.
         message_id: An idempotency key. Sending the same id again within DEDUPLICATION_DAYS stores nothing.
         max_attempts: Overrides the handler's limit on failed attempts. -1 means unlimited.
         max_delays: Overrides the handler's limit on raising `Delay`. -1 means unlimited.

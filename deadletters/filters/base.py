@@ -14,7 +14,7 @@ from django.core.exceptions import ValidationError
 from django.utils.datastructures import MultiValueDict
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.filters.fields import MAX_NAME, MAX_TEXT, ChoiceField, TextField, TimeField, parse_time
+from deadletters.filters.fields import MAX_NAME, MAX_TEXT, ChoiceField, TextField, TimeField, parse_time, parse_uuid
 from deadletters.filters.pagination import AnyCursor, Cursor
 from queues.masking.text import mask_text
 
@@ -179,7 +179,10 @@ class ListFilter:
         Such a filter must match nothing, without reading any row, because a match would confirm a guess. Any other
         value can equal only a stored value that pages show in full.
         """
-        return any(mask_text(value) != value for name in EXACT_TERMS if (value := getattr(self, name, "")))
+        values = [getattr(self, name, "") for name in EXACT_TERMS]
+        if not parse_uuid(stream := getattr(self, "stream", "")):  # Pages never mask a stream's ID.
+            values.append(stream)
+        return any(mask_text(value) != value for value in values if value)
 
     def query(self, **changes: str) -> str:
         """Return the canonical query string, without "?".

@@ -27,6 +27,7 @@ from deadletters.filters.fields import (
     parse_uuid,
 )
 from deadletters.filters.pagination import Cursor
+from queues.core.messages import find_stream_ids
 from queues.core.outcomes import Cause, FailureReason
 from queues.masking.text import mask_subject
 
@@ -123,7 +124,7 @@ class LetterFilter(TimeRangeFilter):
     source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
     destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))
     perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
-    stream: str = term(IdField(label=_("Stream"), help_text=_("Stream ID")))
+    stream: str = term(TextField(label=_("Stream"), max_length=MAX_NAME, help_text=_("Stream name or ID")))
     subject: str = term(
         PatternField(
             r"[^:]*:.*",
@@ -214,8 +215,8 @@ class LetterFilter(TimeRangeFilter):
         return parse_uuid(self.group)
 
     @property
-    def stream_id(self) -> UUID | None:
-        return parse_uuid(self.stream)
+    def stream_ids(self) -> list[UUID]:
+        return find_stream_ids(self.stream)
 
     @property
     def exact_id(self) -> UUID | None:

@@ -14,6 +14,7 @@ from deadletters.filters.fields import (
     parse_uuid,
 )
 from deadletters.filters.pagination import NumberedCursor, StreamCursor
+from queues.core.messages import find_stream_ids
 
 MESSAGE_STATES = {
     "in_flight": _("In flight"),
@@ -31,7 +32,7 @@ class MessageFilter(ListFilter):
 
     after: NumberedCursor | None = None
     state: str = term(ChoiceField(MESSAGE_STATES, label=_("State")))
-    stream: str = term(IdField(label=_("Stream")))
+    stream: str = term(TextField(label=_("Stream"), max_length=MAX_NAME))
     q: str = term(IdField(label=_("Message ID")))
 
     title = _("Messages")
@@ -43,8 +44,8 @@ class MessageFilter(ListFilter):
         return parse_uuid(self.q)
 
     @property
-    def stream_id(self) -> UUID | None:
-        return parse_uuid(self.stream)
+    def stream_ids(self) -> list[UUID]:
+        return find_stream_ids(self.stream)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -77,12 +78,12 @@ class StreamFilter(ListFilter):
     """Selects streams that are blocked by a dead letter."""
 
     after: StreamCursor | None = None
-    stream: str = term(IdField(label=_("Stream")))
+    stream: str = term(TextField(label=_("Stream"), max_length=MAX_NAME))
 
     title = _("Blocked streams")
     unfiltered_title = _("All blocked streams")
     cursor_class = StreamCursor
 
     @property
-    def stream_id(self) -> UUID | None:
-        return parse_uuid(self.stream)
+    def stream_ids(self) -> list[UUID]:
+        return find_stream_ids(self.stream)

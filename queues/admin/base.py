@@ -15,6 +15,7 @@ from django.utils.safestring import SafeString
 
 from queues.admin.changelist import BoundedChangeList, CappedPaginator
 from queues.conf import dead_letter_store
+from queues.core.messages import find_stream_ids
 from queues.masking.text import mask_and_truncate, mask_text
 
 MAX_TEXT = 4_000
@@ -55,6 +56,7 @@ class ReadOnlyAdmin(_Admin):
         super().__init__(model, admin_site)
         if not self.search_help_text:
             names = " or ".join(name.replace("_", " ") for name in self.search_fields)
+            names = names.replace("stream id", "stream name or id")
             self.search_help_text = f"Search by exact {names}."  # type: ignore[misc]
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
@@ -97,8 +99,9 @@ class ReadOnlyAdmin(_Admin):
         """Match rows in which any named field equals the term. Fields whose type cannot hold it are skipped."""
         condition = Q(pk__in=[])
         for name in names:
-            value = _parse_term(self.opts.get_field(name), term)
-            if value is not None:
+            if name == "stream_id":
+                condition |= Q(stream_id__in=find_stream_ids(term))
+            elif (value := _parse_term(self.opts.get_field(name), term)) is not None:
                 condition |= Q(**{name: value})
         return condition
 

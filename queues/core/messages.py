@@ -154,6 +154,12 @@ def stream_uuid(stream: str | UUID | None) -> UUID | None:
     return as_uuid(stream) or uuid5(STREAM_NAMESPACE, stream)
 
 
+def find_stream_ids(term: str) -> list[UUID]:
+    """Return the ids that a stream filter can mean. 32 hexadecimal digits are a name, or an id without hyphens."""
+    ids = [stream_uuid(term or None), UUID(term) if re.fullmatch("[0-9a-fA-F]{32}", term) else None]
+    return [stream_id for stream_id in ids if stream_id]
+
+
 def as_uuid(text: object) -> UUID | None:
     """Parse a UUID in the canonical hyphenated form. Return None for any other value."""
     return UUID(text) if isinstance(text, str) and _UUID.fullmatch(text) else None

@@ -309,7 +309,7 @@ def _apply_indexed_filters(
         "source_table": filters.source_table,
         "failure_reason": filters.reason_number,  # Its index also serves a source's reason.
         "source_reason": SOURCE_REASONS.get(filters.reason),
-        "stream_id": filters.stream_id,
+        "stream_id__in": filters.stream_ids or None,
         "error_fingerprint": filters.fingerprint or None,
         "dead_lettered_at__gte": since or EARLIEST_TIME,
         "dead_lettered_at__lt": until,

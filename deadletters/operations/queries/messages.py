@@ -6,6 +6,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from django.contrib.postgres.expressions import ArraySubquery
 from django.db.models import Case, CharField, Exists, F, Model, OuterRef, Q, QuerySet, Subquery, TextField, Value, When
 from django.db.models.functions import Concat, Left
 
@@ -43,6 +44,8 @@ MODELS: Mapping[str, type[Model]] = {
 COUNT_CAP = 1_000
 SCAN_LIMIT = 10_000
 """Messages examined, earliest due first, for filters that no index supports."""
+STREAM_SCAN_LIMIT = 100
+"""Messages at the head of a stream that are examined for a delay that holds up the later ones."""
 MAX_ERROR_LENGTH = 400
 LOADED_ERROR_LENGTH = 5_000
 """Far more of an error is masked than is shown, because a truncated secret may not be recognised."""
@@ -85,6 +88,7 @@ class QueuedMessage:
     Attributes:
         name: The message type, or the perspective's name for an event.
         is_behind: An earlier message of the same stream is still queued.
+        behind_until: The due time of an earlier message of the stream, if that makes this one wait longer.
         held_by: The dead letter that blocks the stream.
         is_unreachable: The destination is unreachable.
         attempt: The number of the current attempt, or of the next one if none is running.
@@ -98,6 +102,7 @@ class QueuedMessage:
     state: str
     stream_id: UUID | None
     is_behind: bool
+    behind_until: datetime | None
     held_by: UUID | None
     pause: SourcePause | None
     is_unreachable: bool
@@ -118,6 +123,10 @@ class QueuedMessage:
     @property
     def is_stopped(self) -> bool:
         return self.due_at >= STOPPED_UNTIL
+
+    @property
+    def is_behind_stopped(self) -> bool:
+        return self.behind_until is not None and self.behind_until >= STOPPED_UNTIL
 
     @property
     def remote_source(self) -> str:
@@ -147,7 +156,7 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
         del lookups["state"]  # The due-time index finds stopped messages exactly.
 
     truncated = is_capped = False
-    if lookups and filters.message_id is None and filters.stream_id is None:
+    if lookups and filters.message_id is None and not filters.stream:
         # Scan once, and take both the total and the page from the matching keys.
         candidates = _filter_by_index(get_queued(source), filters, now).order_by(*ORDER)
         messages = with_state(source, now).order_by(*ORDER)
@@ -159,7 +168,7 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
         truncated = candidates.values("position")[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
     else:
         messages = _filter_by_index(with_state(source, now), filters, now).filter(**lookups)
-        ordering = ("position",) if filters.stream_id else ORDER
+        ordering = ("position",) if filters.stream else ORDER
         rows = list(_filter_after_cursor(messages, filters).order_by(*ordering)[: filters.size + 1])
         if filters.is_empty:
             total = stats.get_depths()[source]
@@ -197,6 +206,7 @@ def with_state(source: str, now: datetime) -> QuerySet[Any]:
     is_leased_with_stream = has_stream & Q(scheduled_for__lte=now) & Q(stream_lease__gt=now) & is_next
     messages: QuerySet[Any] = queued.only(*_COMMON_FIELDS, *_SOURCE_FIELDS[Source(source)]).annotate(
         is_behind=Exists(earlier),
+        earlier_due_times=ArraySubquery(earlier.order_by("position").values("scheduled_for")[:STREAM_SCAN_LIMIT]),
         held_by=Subquery(stream.values("held_by")[:1]),
         stream_lease=Subquery(stream.values("lease_expiry")[:1]),
         stream_instance=Subquery(stream.values("instance_id")[:1]),
@@ -248,6 +258,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 state=row.state,
                 stream_id=row.stream_id,
                 is_behind=row.is_behind,
+                behind_until=_get_behind_until(row, now),
                 held_by=row.held_by,
                 pause=source_pause or lane_pauses.get(lane),
                 is_unreachable=lane in unreachable,
@@ -289,6 +300,13 @@ def _get_last_outcomes(rows: Sequence[Any]) -> dict[UUID, str]:
     return {message_id: outcome for message_id, cycle, outcome in entries if cycle == cycles[message_id]}
 
 
+def _get_behind_until(row: Any, now: datetime) -> datetime | None:
+    if row.held_by:  # Only the recovered letter runs, wherever it is in the stream.
+        return None
+    latest: datetime = max(row.earlier_due_times, default=now)
+    return latest if latest > max(now, row.scheduled_for) else None
+
+
 def _infer_delay_reason(row: Any) -> str:
     """Return why a message without a logged outcome is delayed, or "" if the reason is unknown."""
     if row.attempts:
@@ -307,8 +325,8 @@ def _filter_by_index(rows: QuerySet[Any], filters: MessageFilter, now: datetime)
     """Apply the filters that an index supports. A state only narrows the range of due times."""
     if filters.message_id is not None:
         rows = rows.filter(pk=filters.message_id)
-    if filters.stream_id is not None:
-        rows = rows.filter(stream_id=filters.stream_id)
+    if filters.stream:
+        rows = rows.filter(stream_id__in=filters.stream_ids)
     if filters.state == "stopped":
         return rows.filter(scheduled_for__gte=STOPPED_UNTIL)
     if filters.state == "delayed":
@@ -320,7 +338,7 @@ def _filter_after_cursor(rows: QuerySet[Any], filters: MessageFilter) -> QuerySe
     cursor = filters.after
     if cursor is None:
         return rows
-    if filters.stream_id is not None:
+    if filters.stream:
         return rows.filter(position__gt=cursor.position)
     later = Q(scheduled_for=cursor.at, position__gt=cursor.position) | Q(scheduled_for__gt=cursor.at)
     return rows.filter(later, scheduled_for__gte=cursor.at)

@@ -34,8 +34,8 @@ class BlockedStream:
 def get_blocked_streams(filters: StreamFilter) -> CursorPage[BlockedStream]:
     """Return a page of blocked streams, ordered by queue and stream id."""
     streams: QuerySet[Any] = Stream.objects.filter(held_by__isnull=False)
-    if filters.stream_id is not None:
-        streams = streams.filter(stream_id=filters.stream_id)
+    if filters.stream:
+        streams = streams.filter(stream_id__in=[] if filters.names_secret else filters.stream_ids)
     if filters.after is not None:
         later = Q(queue=filters.after.queue, stream_id__gt=filters.after.id) | Q(queue__gt=filters.after.queue)
         streams = streams.filter(later)

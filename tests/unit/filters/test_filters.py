@@ -111,10 +111,10 @@ def test_letter_terms_round_trip() -> None:
 def test_terms_convert_to_stored_values() -> None:
     filters = LetterFilter.parse(LETTER_PARAMS)
 
-    assert (filters.group_id, filters.stream_id) == (GROUP, UUID(ID))
+    assert (filters.group_id, filters.stream_ids[-1]) == (GROUP, UUID(ID))
     assert filters.disposition_number == Disposition.MARK_PERMANENTLY_FAILED
     assert filters.subject_pair == ("order", "a:b")
-    assert (LetterFilter().group_id, LetterFilter().stream_id, LetterFilter().disposition_number) == (None, None, None)
+    assert (LetterFilter().group_id, LetterFilter().stream_ids, LetterFilter().disposition_number) == (None, [], None)
 
 
 def test_hyphen_selects_unassigned() -> None:
@@ -128,8 +128,8 @@ def test_hyphen_selects_unassigned() -> None:
     [
         ("group", "order 42"),
         ("group", f"{{{ID}}}"),
-        ("stream", ID[:-1]),
-        ("stream", "z" * 32),
+        ("group", ID[:-1]),
+        ("stream", "z" * 501),
         ("fingerprint", "0123456789abcde"),
         ("fingerprint", "0123456789ABCDEF"),
         ("fingerprint", "0123456789abcdef0"),

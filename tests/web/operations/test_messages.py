@@ -1,7 +1,7 @@
 """The lists of queued messages, a message's page, and the actions on it."""
 
 import json
-from datetime import timedelta
+from datetime import datetime, timedelta
 from uuid import uuid4
 
 import pytest
@@ -301,3 +301,25 @@ def test_action_conflicts_with_a_message_that_left_the_queue(page, name):
 
     assert page.post(url, data | {"reason": "x"}).status_code == 409
     assert not OperatorAction.objects.exists()
+
+
+@pytest.mark.parametrize("days", [0, 1])
+def test_message_behind_a_delayed_one_shows_until_when(page, days):
+    send("shop.Pack", 1, stream="order-1")
+    review = send("shop.AskForReview", 1, stream="order-1", delay=timedelta(days=7))
+    charge = send("shop.Charge", 1, stream="order-1", delay=timedelta(days=days))
+    send("shop.Charge", 1, stream="order-2")
+    due_at = InboxMessage.objects.get(pk=review.message_id).scheduled_for
+
+    for url in (message_url(charge.message_id), get_url("message_list", "inbox")):
+        times = select(page.get(url), "[data-behind] time")
+        assert [datetime.fromisoformat(time["datetime"]) for time in times] == [due_at]
+
+
+def test_message_behind_a_stopped_one_shows_no_time(page):
+    stream_id = uuid4()
+    create_message(stream_id=stream_id, scheduled_for=STOPPED_UNTIL)
+
+    response = page.get(message_url(create_message(stream_id=stream_id)))
+
+    assert not select(select_one(response, "[data-behind]"), "time")
