@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import secrets
 import shlex
 import signal
 import subprocess
@@ -198,3 +199,18 @@ def create_host_project(directory: Path, *, template: str = "template0", **varia
             yield host
         finally:
             host.close()
+
+
+@contextmanager
+def create_role(host: HostProject, grants: str, placeholder: str) -> Iterator[tuple[str, str]]:
+    """Create a role with the privileges that `grants` gives to `placeholder`, and yield its name and password."""
+    password_file = Path(os.environ["DEADLETTERS_DATA_DIR"], "superuser-password")
+    superuser = {"user": "postgres", "password": password_file.read_text().strip()} if password_file.exists() else {}
+    name, password = f"role_{uuid.uuid4().hex}", secrets.token_hex()
+    with psycopg.connect(make_conninfo(get_conninfo(host.database), **superuser), autocommit=True) as connection:
+        connection.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{password}'")
+        try:
+            host.query(grants.replace(placeholder, name))
+            yield name, password
+        finally:
+            connection.execute(f"DROP OWNED BY {name}; DROP ROLE {name}")

@@ -1,17 +1,13 @@
 """The set-ups of the guide to database privileges."""
 
-import os
-import secrets
 import uuid
-from contextlib import contextmanager
-from pathlib import Path
 
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
 from deadletters.models import RecoveryStatus
-from tests.support.host_project import get_conninfo, read_guide_block
+from tests.support.host_project import create_role, get_conninfo, read_guide_block
 
 pytestmark = pytest.mark.slow
 
@@ -27,21 +23,6 @@ def charge(message):
 """
 
 
-@contextmanager
-def create_role(host, title, placeholder):
-    """Create a role with the privileges of one of the guide's code blocks, and yield its name and password."""
-    password_file = Path(os.environ["DEADLETTERS_DATA_DIR"], "superuser-password")
-    superuser = {"user": "postgres", "password": password_file.read_text().strip()} if password_file.exists() else {}
-    name, password = f"role_{uuid.uuid4().hex}", secrets.token_hex()
-    with psycopg.connect(make_conninfo(get_conninfo(host.database), **superuser), autocommit=True) as connection:
-        connection.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{password}'")
-        try:
-            host.query(read_guide_block(title, "privileges.md").replace(placeholder, name))
-            yield name, password
-        finally:
-            connection.execute(f"DROP OWNED BY {name}; DROP ROLE {name}")
-
-
 def test_runtime_role_delivers_and_recovers_without_partitions(host):
     partitions = "SELECT inhrelid::regclass::text FROM pg_inherits WHERE inhparent = 'delivery_log'::regclass"
     for (name,) in host.query(partitions):
@@ -49,7 +30,7 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
     host.append("shop/handlers.py", HANDLER)
     host.query(SEND.format(""), [uuid.uuid4(), uuid.uuid4()])
 
-    with create_role(host, "Runtime role", "runtime") as (name, password):
+    with create_role(host, read_guide_block("Runtime role", "privileges.md"), "runtime") as (name, password):
         host.query(read_guide_block("Protect the audit log", "privileges.md").replace("runtime", name))
         host.append("runtime.py", "from mysite.settings import *")
         host.append("runtime.py", f"DATABASES['default'].update(USER={name!r}, PASSWORD={password!r})")
@@ -87,7 +68,7 @@ def test_runtime_role_delivers_and_recovers_without_partitions(host):
 
 def test_sending_role_can_insert_messages(host):
     with (
-        create_role(host, "Sending role", "sender") as (name, password),
+        create_role(host, read_guide_block("Sending role", "privileges.md"), "sender") as (name, password),
         psycopg.connect(make_conninfo(get_conninfo(host.database), user=name, password=password)) as sender,
     ):
         sender.execute(SEND.format(""), [uuid.uuid4(), uuid.uuid4()])

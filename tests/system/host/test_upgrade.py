@@ -8,7 +8,15 @@ import pytest
 from kombu import Connection, Queue
 
 from deadletters.models import RecoveryStatus
-from tests.support.host_project import ROOT, create_database, dump_schema, get_conninfo, load_dump, read_guide_block
+from tests.support.host_project import (
+    ROOT,
+    create_database,
+    create_role,
+    dump_schema,
+    get_conninfo,
+    load_dump,
+    read_guide_block,
+)
 from tests.support.workers import eventually
 
 pytestmark = pytest.mark.slow
@@ -32,6 +40,29 @@ CONTENTS = (
     "SELECT fingerprint, sum(occurrence_count) FROM deadletters_group_hours WHERE occurrence_count <> 0 GROUP BY 1",
     "SELECT hour, generation, sum(occurrence_count) FROM deadletters_hourly_totals GROUP BY 1, 2",
 )
+APPENDER_GRANTS = """
+GRANT USAGE ON SCHEMA public TO appender;
+GRANT SELECT ON wh_event_store, wh_perspective_events, queues_perspective_subscriptions TO appender;
+GRANT INSERT ON wh_event_store, wh_perspective_events, wh_arrivals, queues_counter_deltas TO appender;
+"""
+APPEND = """
+SELECT queues_append_event(gen_random_uuid(), stream_id, event_type, event_data, metadata)
+  FROM wh_event_store WHERE metadata ->> 'stream' = 'order-1' AND version = 1
+"""
+RECORDING_PERSPECTIVE = """
+import os
+from django.db import connection
+from queues import projects
+
+def reset():
+    connection.cursor().execute("DELETE FROM applied")
+
+options = {"independent_streams": False, "reset": reset} if "SEQUENTIAL" in os.environ else {}
+
+@projects("totals", "shop.OrderPlaced", **options)
+def record(event):
+    connection.cursor().execute("INSERT INTO applied (name) VALUES (%s)", [f"{event.meta.stream}/{event.meta.version}"])
+"""
 
 
 def read_contents(host):
@@ -179,6 +210,54 @@ def test_subjects_legal_holds_and_mutes_of_the_baseline_outlast_the_periodic_wor
     assert "legal hold" in purge.stdout + purge.stderr
     assert set(old_host.query(subjects)) >= before
     assert (muted_types, set(statuses)) == (["shop.OrderPlaced"], {200})
+
+
+def test_events_of_the_baseline_are_numbered_and_only_a_rebuild_replays_them(old_host):
+    def read_applied():
+        return [name for (name,) in old_host.query("SELECT name FROM applied ORDER BY id")]
+
+    # These events precede the subscription, so they were never queued. The clock ran backwards in stream "b".
+    old_host.query("""
+        SET queues.loading = on;
+        INSERT INTO wh_event_store (event_id, stream_id, event_type, event_data, metadata, version, created_at)
+        SELECT gen_random_uuid(), md5(stream)::uuid, 'shop.OrderPlaced', '{}', jsonb_build_object('stream', stream),
+               version, make_date(2020, 1, day)
+          FROM (VALUES ('a', 2, 5), ('b', 2, 1), ('b', 1, 4), ('a', 1, 3), ('c', 1, 2)) e (stream, version, day);
+        CREATE TABLE applied (id serial, name text);
+    """)
+    earlier = ["c/1", "a/1", "b/1", "b/2", "a/2"]
+    old_host.append("shop/handlers.py", RECORDING_PERSPECTIVE)
+    with (
+        create_role(old_host, APPENDER_GRANTS, "appender") as (user, password),
+        psycopg.connect(get_conninfo(old_host.database), user=user, password=password, autocommit=True) as client,
+    ):
+        client.execute(APPEND)
+        old_host.manage("migrate")
+        client.execute(APPEND)
+
+    numbered = old_host.query(
+        "SELECT concat(metadata ->> 'stream', '/', version) FROM wh_event_store ORDER BY position"
+    )
+    later = ["order-1/2", "order-1/3", "order-1/4"]
+    assert [name for (name,) in numbered] == [*earlier, "order-1/1", *later]
+
+    # The baseline has a letter for order-1/1, which blocks the later events.
+    old_host.evaluate("""
+        from django.core.management import call_command
+        from deadletters.models import DeadLetter
+
+        letter_id = str(DeadLetter.objects.get(perspective_name="totals").pk)
+        call_command("dead_letters", "give-up", letter_id, "--comment=Bogus")
+        call_command("dead_letters", "purge", letter_id, "--yes", "--comment=Bogus")
+        call_command("queues", "drain", "perspectives", "--until-empty")
+    """)
+    assert not old_host.query("SELECT 1 FROM wh_dead_letters WHERE perspective_name = 'totals'")
+    assert read_applied() == later
+
+    old_host.environment["SEQUENTIAL"] = "1"
+    old_host.manage("queues", "rebuild", "totals")
+
+    assert read_applied() == [*earlier, *later]
 
 
 def test_failed_migration_is_rolled_back_and_can_be_repeated(old_host, migrated_database):
