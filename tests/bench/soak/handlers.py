@@ -27,4 +27,4 @@ def handle(message):
 
 
 register_in_all_modes("soak", handle)
-projects(PERSPECTIVE, EVENT_TYPE, after_death="continue", **MODES["concurrent"])(handle)
+projects(PERSPECTIVE, EVENT_TYPE, independent_streams=True, after_death="continue", **MODES["concurrent"])(handle)

@@ -219,7 +219,7 @@ def test_dumpdata_flush_and_loaddata_restore_the_same_state(host):
             with attributed(Subject("order", "42")):
                 raise Terminal(ValueError("declined"))
 
-        @projects("totals", "shop.OrderPlaced")
+        @projects("totals", "shop.OrderPlaced", independent_streams=True)
         def total(message):
             pass
         """,

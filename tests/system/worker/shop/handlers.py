@@ -60,7 +60,7 @@ async def succeed_asynchronously(message):
     await sync_to_async(write)(message)
 
 
-@projects("test_totals", "test.Added", concurrency=2)
+@projects("test_totals", "test.Added", independent_streams=True, concurrency=2)
 def apply(message):
     log_start(message)
     if message.payload == "gate":
