@@ -10,7 +10,9 @@ from django.db import connection
 from deadletters.models import DeadLetter, OperatorAction
 from deadletters.operations import services
 from queues import Delay, handles, send, wakeups
-from queues.core.sources import STOPPED_UNTIL
+from queues.core.sources import STOPPED_UNTIL, Queue
+from queues.models import Stream
+from queues.store.claims import admit_streams
 from queues.store.controls import RunNowResult, StopResult
 from tests.support.draining import drain
 from tests.support.factories import create_user
@@ -100,6 +102,16 @@ def test_stop_does_not_delay_earlier_stream_messages(operator, calls):
     services.stop(source="wh_inbox", message_id=second, user=operator)
     drain()
     assert calls == [1]
+
+
+def test_run_now_does_not_move_a_waiting_stream_behind_the_others(operator):
+    message_id = send_message("t.T", 1, stream="s")
+    admit_streams(Queue("wh_inbox"))
+    due_at = Stream.objects.get().due_at
+
+    services.run_now(source="wh_inbox", message_id=message_id, user=operator)
+
+    assert Stream.objects.get().due_at == due_at
 
 
 def test_run_now_ends_a_delay(operator, handlers):

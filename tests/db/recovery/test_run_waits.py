@@ -138,6 +138,7 @@ def test_handler_that_breaks_after_the_canary_gets_one_window_beyond_the_failure
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 def test_restart_shrinks_the_window_and_forgets_failures(start, shop):
     run_id = start(20, Plan(canary=2, stop_failures=3))
     advance()

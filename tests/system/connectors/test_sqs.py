@@ -33,6 +33,15 @@ def test_typed_attributes_survive_redelivery(sqs, lea):
     assert letter.source_reason == "max_receives_exceeded"
 
 
+def test_pending_messages_of_all_queues_are_counted(sqs, connect):
+    other = f"{sqs.dead_letter_queue}-other"
+    sqs.client.send_message(QueueUrl=sqs.client.create_queue(QueueName=other)["QueueUrl"], MessageBody="{}")
+    sqs.add_failures(2)
+    connect(sqs, queues=[sqs.dead_letter_queue, other])
+
+    assert get_connector("source").count_pending() == 3
+
+
 @pytest.mark.slow
 def test_message_with_ten_attributes_is_redelivered_without_a_token(sqs, lea):
     attributes = {f"a{number}": ATTRIBUTES["type"] for number in range(10)}
