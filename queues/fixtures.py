@@ -13,6 +13,7 @@ def connect_receivers() -> None:
     """Prepare the queue tables for `loaddata`."""
     for model in (InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent):
         post_save.connect(_advance_position, sender=model)
+    post_save.connect(_keep_stream_order, sender=StoredEvent)
     suspend_triggers("queues.loading", InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent)
 
 
@@ -37,3 +38,15 @@ def _advance_position(*, instance: WorkRow | StoredEvent, raw: bool, using: str,
                 "SELECT setval(name, greatest(nextval(name), %s)) FROM pg_get_serial_sequence(%s, 'position') name",
                 [instance.position, instance._meta.db_table],
             )
+
+
+def _keep_stream_order(*, instance: StoredEvent, raw: bool, using: str, **_: Any) -> None:
+    """Move a stream's later events behind one that was loaded after them, from a fixture without positions."""
+    if not raw:
+        return
+    events = StoredEvent.objects.using(using)
+    later = events.filter(stream_id=instance.stream_id, version__gt=instance.version).order_by("version")
+    if later.filter(position__lt=events.filter(pk=instance.pk).values("position")).exists():
+        with connections[using].cursor() as cursor:
+            for event_id in later.values_list("pk", flat=True):
+                cursor.execute("UPDATE wh_event_store SET position = DEFAULT WHERE event_id = %s", [event_id])

@@ -13,7 +13,8 @@ from queues.core.payloads import decode_payload
 from queues.core.registry import registry
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES, SOURCES, STOPPED_UNTIL
 from queues.drainer import DrainReport, drain_inline
-from queues.models import InboxMessage, OutboxMessage, PerspectiveEvent, StoredEvent
+from queues.models import InboxMessage, OutboxMessage, Perspective, PerspectiveEvent, Stage, StoredEvent
+from queues.perspectives.missing import load_subscribed_types
 from queues.store.controls import database_now
 from queues.transports import routes
 from queues.transports.base import OutgoingMessage
@@ -45,7 +46,7 @@ class FlowReport(DrainReport):
     Attributes:
         published: The messages that would have been published, in the order of delivery.
         unhandled: The types of queued inbox messages without a handler, and of queued events that their perspective
-            does not apply.
+            does not apply, or cannot apply because it is waiting to catch up.
     """
 
     published: list[Published] = field(default_factory=list)
@@ -130,10 +131,15 @@ def _list_backlogs(source: str) -> list[_Backlog]:
 def _list_event_backlogs() -> list[_Backlog]:
     stored_type = Subquery(StoredEvent.objects.filter(pk=OuterRef("event_id")).values("event_type"))
     rows = PerspectiveEvent.objects.annotate(type=stored_type).filter(processed_at=None, type__isnull=False)
+    running = set(Perspective.objects.filter(stage=Stage.RUNNING).values_list("key", flat=True))
+    subscribed = load_subscribed_types()
     backlogs = []
     for perspective, name in rows.values_list("perspective_name", "type").distinct():
         projection = registry.projection(perspective)
-        is_handled = projection is not None and name in registry.with_other_names(projection.event_types)
+        is_handled = False
+        if projection and perspective in running:
+            is_discarded = name not in subscribed[perspective]
+            is_handled = is_discarded or name in registry.with_other_names(projection.event_types)
         backlogs.append(_Backlog(name, rows.filter(perspective_name=perspective, type=name), is_handled))
     return backlogs
 

@@ -89,7 +89,7 @@ class Migration(migrations.Migration):
                             ("ran_in_parallel", "Its streams are not independent, but they have run in parallel."),
                             ("overtaken", "Later events have overtaken a dead-lettered event."),
                             ("two_names", "It has also applied events under another name."),
-                            ("build_changed", "One build started its rebuild, and another build continued."),
+                            ("build_changed", "Its code may have changed during its last rebuild."),
                         ],
                         default="",
                     ),

@@ -9,6 +9,7 @@ from queues.core.hooks import MAX_HOOKED_TYPE_LENGTH
 from queues.core.sources import PERSPECTIVES, Queue
 from queues.models.fields import JSONTextField, timestamps_in_range
 from queues.models.messages import PerspectiveEvent
+from queues.models.streams import StreamBlock
 
 
 class StoredEvent(models.Model):
@@ -88,7 +89,7 @@ class RebuildReason(models.TextChoices):
     RAN_IN_PARALLEL = "ran_in_parallel", _("Its streams are not independent, but they have run in parallel.")
     OVERTAKEN = "overtaken", _("Later events have overtaken a dead-lettered event.")
     TWO_NAMES = "two_names", _("It has also applied events under another name.")
-    BUILD_CHANGED = "build_changed", _("One build started its rebuild, and another build continued.")
+    BUILD_CHANGED = "build_changed", _("Its code may have changed during its last rebuild.")
 
 
 class Perspective(models.Model):
@@ -155,6 +156,11 @@ class Perspective(models.Model):
     def catch_up_events(self) -> models.QuerySet[PerspectiveEvent]:
         """The queued events that a catch-up has placed ahead of the others. See `queues_catch_up_position`."""
         return self.queued_events.filter(position__lt=0)
+
+    @property
+    def catch_up_blocks(self) -> models.QuerySet[StreamBlock]:
+        """The blocks of the letters that belong among `catch_up_events`."""
+        return StreamBlock.objects.filter(queue=self.queue.name, position__lt=0)
 
     @property
     def pending_rebuilds(self) -> models.QuerySet["PendingRebuild"]:

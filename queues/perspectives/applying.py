@@ -5,6 +5,7 @@ from uuid import UUID
 
 from django.db.models import Exists, OuterRef, QuerySet
 
+from queues.conf import UNVERSIONED, conf
 from queues.core.calling import call
 from queues.core.messages import Message
 from queues.core.outcomes import Delay, Skipped, Terminal
@@ -43,6 +44,7 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
 
     perspective = Perspective.objects.get(key=key)
     dead_event = DeadEvent.objects.filter(perspective_name=key, event_id=message.id)
+    # A cursor stops only at an event that has been applied, whatever its letter says.
     is_unapplied = version != cursor_version and dead_event.exists()
     is_blocking = StreamBlock.objects.filter(pk=message.meta.dead_letter_id).exists()
     if is_unapplied and is_overtaken(perspective, message.id, is_blocking=is_blocking):
@@ -51,7 +53,15 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
         skipped = _apply_in_order(projection, key, message, cursor_version)
     if skipped in (None, ALREADY_APPLIED):
         dead_event.delete()
+    # The event has probably been fixed by new code. Without a matching build name, nothing shows otherwise.
+    if perspective.reset_by and not is_this_build(perspective.reset_by):
+        Perspective.objects.filter(key=key).update(rebuild_reason=RebuildReason.BUILD_CHANGED)
     return skipped
+
+
+def is_this_build(build: str) -> bool:
+    """Return True if a build's name shows that it has the code of this process."""
+    return build != UNVERSIONED and build == conf().generation
 
 
 def _locate(message: Message) -> tuple[UUID, int]:

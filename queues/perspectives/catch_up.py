@@ -18,10 +18,10 @@ from django.db.models.functions import Now
 from psycopg import errors
 
 from queues.conf import conf, dead_letter_store
-from queues.db import fetch_value, set_lock_timeout
+from queues.db import execute, fetch_value, set_lock_timeout
 from queues.logs import get_logger
 from queues.models import Perspective, RebuildReason, Stage, Stream
-from queues.perspectives.missing import SubscriptionKind, find_missing_in_build
+from queues.perspectives.missing import find_possible_former_names
 from queues.store import events
 
 log = get_logger(__name__)
@@ -35,6 +35,7 @@ _IS_IN_PROGRESS_SQL = "SELECT stage <> 'running' OR catch_up_total IS NOT NULL F
 
 def stop_running(perspective: Perspective, stage: Stage) -> None:
     """Save a perspective, which the caller has locked, in a new stage. Events that are being applied roll back."""
+    execute("SELECT pg_advisory_xact_lock(queues_claim_lock(%s))", [perspective.key])
     perspective.stage = stage
     perspective.end_position = perspective.awaited_transactions = None
     perspective.save()
@@ -54,7 +55,7 @@ def advance(key: str) -> bool:
     try:
         with transaction.atomic():
             set_lock_timeout(LOCK_TIMEOUT_SECONDS)
-            perspective = Perspective.objects.select_for_update(no_key=True, skip_locked=True).filter(key=key).first()
+            perspective = Perspective.objects.select_for_update(skip_locked=True).filter(key=key).first()
             if perspective is None or perspective.stage == Stage.RETIRED:
                 return False
             has_more = _take_step(perspective)
@@ -135,8 +136,8 @@ def _check_added_types(perspective: Perspective) -> None:
 
 def _start_running(perspective: Perspective) -> None:
     """Let drainers claim the events, unless the perspective may be another one that was renamed without saying so."""
-    if perspective.is_new and perspective.catch_up_total:
-        missing = [each.name for each in find_missing_in_build() if each.kind is SubscriptionKind.PERSPECTIVE]
+    if perspective.is_new:
+        missing = find_possible_former_names()
         if missing:
             if perspective.stage != Stage.POSSIBLE_RENAME:
                 log.warning("perspective_may_be_renamed", perspective=perspective.name, missing=missing)
@@ -150,7 +151,8 @@ def _start_running(perspective: Perspective) -> None:
 
 def _follow_progress(perspective: Perspective) -> None:
     """Record the end of a catch-up, or that this build is about to continue the rebuild of another."""
-    if not perspective.catch_up_events.exists():
+    if perspective.catch_up_events.exists():
+        if perspective.reset_by not in ("", conf().generation):
+            perspective.rebuild_reason = RebuildReason.BUILD_CHANGED
+    elif not perspective.catch_up_blocks.exists():
         perspective.catch_up_total, perspective.reset_by = None, ""
-    elif perspective.reset_by not in ("", conf().generation):
-        perspective.rebuild_reason = RebuildReason.BUILD_CHANGED

@@ -56,7 +56,18 @@ class Code:
 
 def find_missing_in_build() -> list[MissingSubscription]:
     """Return the subscriptions that this build lacks, except those of other services that share the database."""
-    return _find_missing(heartbeat.get_recent_instances().exclude(service_name=conf().service))
+    return _find_missing(ServiceInstance.objects.live().exclude(service_name=conf().service))
+
+
+def find_possible_former_names() -> list[str]:
+    """Return the perspectives that this build lacks, and so may have renamed without saying so."""
+    names = {each.name for each in find_missing_in_build() if each.kind is SubscriptionKind.PERSPECTIVE}
+    # If this service has just dropped a perspective, another service may have it only because it runs the old code.
+    previous = Code(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
+    for perspective in Perspective.objects.exclude(stage=Stage.RETIRED):
+        if previous.get_event_types(perspective.names) and not any(map(registry.projection, perspective.names)):
+            names.add(perspective.name)
+    return sorted(names)
 
 
 def find_missing_everywhere() -> list[MissingSubscription]:

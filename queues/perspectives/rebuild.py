@@ -21,7 +21,7 @@ from django.db.models import Max, Min, Q
 from django.db.models.functions import Now
 
 from queues import wakeups
-from queues.conf import UNVERSIONED, conf
+from queues.conf import conf
 from queues.core.calling import call
 from queues.core.exceptions import QueuesError
 from queues.core.registry import Projection
@@ -34,6 +34,7 @@ from queues.perspectives.applying import (
     get_dead_event_ids,
     get_start_position,
     get_stream_events,
+    is_this_build,
     reapply_event,
 )
 from queues.store import events
@@ -73,7 +74,7 @@ def check_build(projection: Projection, perspective: Perspective) -> None:
 
 def can_resume(perspective: Perspective, started_by: str) -> bool:
     """Return True if the finished part of a rebuild is known to be what this build would produce."""
-    return started_by == conf().generation != UNVERSIONED and not perspective.rebuild_reason
+    return is_this_build(started_by) and not perspective.rebuild_reason
 
 
 def _lock(key: str) -> Perspective:
@@ -97,11 +98,15 @@ def reset(projection: Projection, key: str) -> None:
     call(projection.reset)
     perspective.cursors.delete()
     perspective.pending_rebuilds.delete()
+    is_queued_as_before = perspective.stage == Stage.RUNNING and perspective.is_sequential == projection.is_sequential
     perspective.is_sequential = projection.is_sequential
     perspective.start_position = get_start_position(projection, perspective)
     perspective.rebuild_reason, perspective.reset_by, perspective.catch_up_total = "", conf().generation, None
     perspective.subscriptions.update(catch_up_after=perspective.start_position, check_after=None)
     catch_up.stop_running(perspective, Stage.PREPARING)
+    if is_queued_as_before:  # No transaction can have missed a change, so a long query need not delay the rebuild.
+        perspective.end_position = events.next_position()
+        perspective.save()
     wakeups.wake(PERSPECTIVES)
 
 
@@ -116,8 +121,7 @@ def separate_streams(key: str) -> None:
 @transaction.atomic
 def mark_all_pending(projection: Projection, key: str) -> None:
     """Mark every stream that has an event of the perspective's types, or a cursor from an earlier version of it."""
-    set_lock_timeout(LOCK_TIMEOUT_SECONDS)
-    perspective = Perspective.objects.select_for_update(no_key=True).get(key=key)  # Drainers keep claiming.
+    perspective = _lock(key)
     perspective.start_position = get_start_position(projection, perspective)
     execute(
         """

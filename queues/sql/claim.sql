@@ -126,7 +126,7 @@ END $$;
 
 -- Returns how many of p_limit messages may be claimed from a lane: none while it is paused or its circuit is open, and
 -- one if it is time to probe the circuit. No other drainer then probes it for p_lease. A perspective must be running.
--- Locks: the circuit, or the perspective so that it keeps running until the claim has committed.
+-- Locks: the circuit, or queues_claim_lock.
 CREATE FUNCTION queues_claim_limit_{{work}}(p_lane text, p_limit integer, p_lease interval) RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -139,8 +139,9 @@ BEGIN
         RETURN 0;
     END IF;
     IF '{{work}}' = 'wh_perspective_events' THEN
-        PERFORM FROM queues_perspectives p WHERE p.key = p_lane AND p.stage = 'running' FOR KEY SHARE SKIP LOCKED;
-        IF NOT FOUND AND EXISTS (SELECT FROM queues_perspectives p WHERE p.key = p_lane) THEN
+        IF NOT pg_try_advisory_xact_lock_shared(queues_claim_lock(p_lane)) THEN
+            RETURN 0;
+        ELSIF EXISTS (SELECT FROM queues_perspectives p WHERE p.key = p_lane AND p.stage <> 'running') THEN
             RETURN 0;
         END IF;
     END IF;

@@ -5,6 +5,12 @@ CREATE FUNCTION queues_rebuild_lock(p_key text, p_stream_id uuid) RETURNS bigint
     SELECT hashtextextended('queues.perspective:' || p_key || ':' || p_stream_id::text, 0)
 $$;
 
+-- Returns the key of the advisory lock that claims share, so that a perspective keeps running until they have committed.
+-- Unlike a shared row lock, it is refused while an exclusive request waits, so busy drainers cannot starve that request.
+CREATE FUNCTION queues_claim_lock(p_key text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT hashtextextended('queues.claim:' || p_key, 0)
+$$;
+
 -- Prevents a rebuild until the transaction ends, and returns the highest version of the stream that the perspective
 -- has applied, or 0. Returns NULL if a rebuild is in progress.
 --

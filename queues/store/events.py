@@ -5,6 +5,7 @@ from uuid import UUID
 
 from django.db.models import QuerySet
 
+from queues.core.sources import ALL_STREAMS
 from queues.db import execute, fetch_all, fetch_value
 from queues.models import StoredEvent
 from queues.store.messages import MessageRow
@@ -76,11 +77,12 @@ def is_any_queued_after(perspective: str, stream_id: UUID, versions: range, posi
     """Return True if one of these versions is queued after `position`. Recovered dead letters do not count."""
     sql = """
         SELECT EXISTS (
-            SELECT FROM wh_event_store e JOIN wh_perspective_events w USING (stream_id, event_id)
+            SELECT FROM wh_event_store e
+              JOIN wh_perspective_events w ON w.stream_id IN (e.stream_id, %s) AND w.event_id = e.event_id
              WHERE w.perspective_name = %s AND e.stream_id = %s AND e.version >= %s AND e.version < %s
                AND w.position > %s AND w.processed_at IS NULL AND w.dead_letter_id IS NULL)
     """
-    return bool(fetch_value(sql, [perspective, stream_id, versions.start, versions.stop, position]))
+    return bool(fetch_value(sql, [ALL_STREAMS, perspective, stream_id, versions.start, versions.stop, position]))
 
 
 def has_applied(perspective: str, event_type: str, *, after: int) -> bool:

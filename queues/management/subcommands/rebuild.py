@@ -18,9 +18,10 @@ from queues.core.sources import PERSPECTIVES
 from queues.drainer import drain
 from queues.drainer.threads import close_threads
 from queues.masking.text import mask_text
-from queues.models import Perspective, Stage, StoredEvent, StreamBlock
+from queues.models import Perspective, Stage, StoredEvent
 from queues.perspectives import catch_up, rebuild, subscribe
 from queues.perspectives.rebuild import RebuildError
+from queues.perspectives.subscriptions import find_perspective
 
 PATIENCE_SECONDS = 60
 """How long the command waits without any progress, before it leaves the rest to the workers."""
@@ -42,7 +43,8 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         name = options["perspective"]
         subscribe()
-        projection = registry.projection(name)
+        stored = find_perspective(name)
+        projection = registry.projection(stored.key if stored else name)
         if projection is None or projection.perspective not in registry.perspective_keys:
             choices = ", ".join(registry.perspective_keys) or "none"
             raise CommandError(f"Unknown perspective {name!r}. Registered perspectives: {choices}.")
@@ -108,7 +110,7 @@ class Command(BaseCommand):
         """Apply the events of a catch-up, beside any workers. Raise CommandError unless all of them are applied."""
         perspective = self._wait_until_running()
         total = remaining = perspective.catch_up_events.count()
-        blocks = StreamBlock.objects.filter(queue=perspective.queue.name, position__lt=0)
+        blocks = perspective.catch_up_blocks
         deadline = time.monotonic() + PATIENCE_SECONDS
         try:
             with tqdm(total=total, desc=perspective.name, unit="event", mininterval=1) as progress:
@@ -129,6 +131,7 @@ class Command(BaseCommand):
         if blocks.exists():
             raise CommandError(
                 "A dead letter blocks the perspective. Workers continue once it is recovered or given up."
+                " If you change the code, then run this command again."
             )
         if remaining:
             raise CommandError(f"{remaining:,} event(s) are left to the workers. The Queues page shows their progress.")

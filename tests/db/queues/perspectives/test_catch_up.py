@@ -5,12 +5,13 @@ from uuid import uuid4
 import psycopg
 import pytest
 from django.core.management import call_command
+from django.core.serializers.base import DeserializedObject
 
 from queues import append_event, read_stream
 from queues.checks import check_subscriptions
 from queues.core.sources import PERSPECTIVES
 from queues.drainer import drain_inline
-from queues.models import PerspectiveSubscription, ServiceInstance
+from queues.models import PerspectiveSubscription, ServiceInstance, StoredEvent
 from queues.perspectives import catch_up
 from queues.perspectives.status import State
 from queues.polling import find_due_sources
@@ -108,16 +109,32 @@ def test_added_type_needs_a_rebuild_only_if_it_has_earlier_events(app, has_earli
     assert [each.id for each in check_subscriptions(databases=["default"])] == ["queues.W017"] * has_earlier_event
 
 
-def test_perspective_of_another_service_does_not_hold_up_a_catch_up(app):
+@pytest.mark.parametrize(("services", "applied"), [(["other"], [1]), (["other", "shop"], [])])
+def test_perspective_of_another_service_is_no_former_name_unless_ours_had_it(app, configure, services, applied):
+    configure(SERVICE="shop")
     app.deploy(app.declare("theirs"))
     sell(1)
     app.deploy(app.declare())
-    ServiceInstance.objects.create(
-        instance_id=uuid4(), service_name="other", process_id=1, metadata={"perspectives": {"theirs": [SALE]}}
-    )
+    for service in services:
+        ServiceInstance.objects.create(
+            instance_id=uuid4(), service_name=service, process_id=1, metadata={"perspectives": {"theirs": [SALE]}}
+        )
     drain()
 
-    assert app.read() == [1]
+    assert app.read() == applied
+
+
+def test_fixture_without_positions_keeps_the_order_of_a_stream(app):
+    stream_id = uuid4()
+    for version in (3, 1, 2):
+        event = StoredEvent(
+            event_id=uuid4(), stream_id=stream_id, event_type=SALE, event_data=str(version), version=version
+        )
+        DeserializedObject(event).save()
+    app.deploy(app.declare())
+    drain()
+
+    assert app.read() == [1, 2, 3]
 
 
 def test_stream_is_read_by_name_up_to_its_version(db):

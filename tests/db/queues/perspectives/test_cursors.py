@@ -15,8 +15,8 @@ from tests.support.projecting import append_events, applied_versions, committed_
 pytestmark = pytest.mark.django_db
 
 
-def test_event_queued_ahead_of_an_earlier_version_is_dead_lettered(project, sql):
-    state = project(after_death="continue")
+def test_event_queued_ahead_of_an_earlier_version_is_dead_lettered(project, sql, independent):
+    state = project(independent_streams=independent, after_death="continue")
     append_events("a", 2)
     sql("UPDATE wh_perspective_events SET position = -position")
 

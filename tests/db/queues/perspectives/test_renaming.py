@@ -42,14 +42,15 @@ def test_former_name_keeps_cursors_and_letters_through_a_rollback(app, independe
     assert (app.read(), get_status().perspective.name) == ([1, 10, 100, 1000, 2], "revenue")
 
 
-def test_undeclared_rename_waits_until_it_is_declared(app):
+@pytest.mark.parametrize("start", ["beginning", "now"])
+def test_undeclared_rename_waits_until_it_is_declared(app, start):
     app.deploy(app.declare())
     sell(1)
     drain()
 
-    app.deploy(app.declare("revenue"))
+    app.deploy(app.declare("revenue", start=start))
     sell(2)
-    drain()
+    assert drain().unhandled == {SALE}
     assert (app.read(), run_checks()) == ([1], ["queues.W016"])
     assert (get_status("sales").state, get_status("revenue").state) == (State.MISSING, State.POSSIBLE_RENAME)
 
@@ -98,7 +99,7 @@ def test_retired_perspective_catches_up_when_it_returns(app, independent):
 
 
 @pytest.mark.parametrize("grace_seconds", [0, 3600])
-def test_rolled_back_type_holds_its_stream_until_it_is_retired(app, configure, make_events_due, grace_seconds):
+def test_rolled_back_type_holds_its_stream_until_it_is_retired(app, configure, grace_seconds):
     configure(UNHANDLED_GRACE_SECONDS=grace_seconds)
     app.deploy(app.declare(types=(SALE, REFUND)))
     app.deploy(app.declare(after_death="continue"))
@@ -108,8 +109,7 @@ def test_rolled_back_type_holds_its_stream_until_it_is_retired(app, configure, m
     assert (app.read(), run_checks(), get_status().missing_types) == ([], ["queues.W016"], [REFUND])
 
     retire("sales", REFUND)
-    make_events_due()
-    drain()
+    drain(skip_delays=True)
     assert (app.read(), get_status().state) == ([2], State.UP_TO_DATE)
 
     app.deploy(app.declare(types=(SALE, REFUND)))

@@ -2,12 +2,14 @@
 
 from uuid import uuid4
 
+import psycopg
 import pytest
 from django.core.management import CommandError, call_command
 
 from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter
 from queues import append_event
+from queues.conf import UNVERSIONED
 from queues.core.messages import stream_uuid
 from queues.core.registry import registry
 from queues.core.sources import ALL_STREAMS, PERSPECTIVES, Queue
@@ -186,3 +188,32 @@ def test_given_up_event_stays_out_of_a_rebuild_after_its_letter_is_purged(app, i
     call_command("queues", "rebuild", "sales")
 
     assert app.read() == [100, 1]
+
+
+@pytest.mark.parametrize(("build", "state"), [(UNVERSIONED, State.NEEDS_REBUILD), ("1", State.UP_TO_DATE)])
+def test_recovery_during_a_rebuild_may_be_a_deploy_if_builds_have_no_names(app, configure, build, state):
+    configure(GENERATION=build)
+    app.deploy(app.declare())
+    app.broken = {2}
+    sell(1, 2)
+    reset()
+    drain()
+
+    app.broken.clear()
+    recover(DeadLetter.objects.get().pk, "ann")
+    drain()
+
+    assert get_status().state == state
+
+
+@pytest.mark.django_db(transaction=True)
+def test_long_query_does_not_delay_a_rebuild(app):
+    app.deploy(app.declare())
+    sell(1)
+    with open_connection() as report:
+        report.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        report.execute("SELECT 1")
+        reset()
+        drain()
+
+        assert app.read() == [1]
