@@ -181,6 +181,12 @@ def test_key_cannot_be_reused_for_another_request(api):
     assert RecoveryRun.objects.count() == 1
 
 
+def test_key_cannot_be_reused_for_the_same_action_on_another_letter(api):
+    paths = [f"letters/{create_letter().pk}/notes/" for _ in range(2)]
+
+    assert [api.post(path, {"text": "Checked"}, idempotency_key="a").status_code for path in paths] == [201, 422]
+
+
 def test_keys_belong_to_one_user(api):
     for client in (api, APIClient("Leads")):
         client.post("runs/", OPEN_LETTERS, idempotency_key="a")

@@ -612,3 +612,11 @@ def test_limits_are_edited_and_audited_in_the_admin(signed_in, member):
     assert [(entry.action, entry.after["name"]) for entry in entries] == [
         (f"source_limit_{event}", group.name) for event in ("added", "changed", "deleted")
     ]
+
+
+def test_unmerging_needs_every_source_of_the_combined_group(member):
+    own, other = get_group(create_in_group(INBOX)), get_group(create_in_group(OUTBOX, "b" * 16))
+    merging.merge_groups(target_id=own.pk, merged_ids=[other.pk], user=create_user("lea", "Leads"))
+
+    with pytest.raises(SourceDenied):
+        merging.unmerge_group(group_id=other.pk, user=member)
