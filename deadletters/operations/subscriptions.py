@@ -31,7 +31,7 @@ _EVENT_IDS_SQL = "SELECT deadletters_get_event_id(l) AS event_id FROM wh_dead_le
 
 
 @transaction.atomic
-def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str = "") -> int:
+def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str = "") -> int:  # noqa: A002
     """Retire a perspective (`key`), one of its event types (both), or the dead-letter hook of a type (`type`).
 
     Returns:
@@ -45,7 +45,7 @@ def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str
     set_lock_timeout(LOCK_TIMEOUT_SECONDS)
     try:
         perspective = Perspective.objects.select_for_update().filter(key=key).first()
-        missing = get_missing(key=key, type=type)
+        missing = get_missing(key, type)
         letter_ids = []
         if perspective:
             letter_ids = _give_up_letters(perspective, missing, actor)
@@ -67,10 +67,10 @@ def get_affected_sources(key: str) -> list[str] | None:
     return [PERSPECTIVES] if key else None
 
 
-def get_missing(*, key: str, type: str) -> MissingSubscription:
+def get_missing(key: str, message_type: str) -> MissingSubscription:
     """Return a subscription that can be retired, or raise ValidationError."""
     for missing in find_missing_everywhere():
-        if (missing.key, missing.type) == (key, type):
+        if (missing.key, missing.type) == (key, message_type):
             return missing
     message = _("This subscription cannot be retired: running code still has it, or it no longer exists.")
     raise ValidationError(message, code="not_missing")
