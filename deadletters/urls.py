@@ -29,7 +29,7 @@ from deadletters.web.letters import (
     saved_views,
     subject_rules,
 )
-from deadletters.web.operations import messages
+from deadletters.web.operations import messages, subscriptions
 from deadletters.web.operations import views as queues
 from deadletters.web.recovery import views as runs
 
@@ -121,6 +121,7 @@ urlpatterns = [
     path("queues/streams/unblock", queues.unblock_stream, name="stream_unblock"),
     path("queues/destinations/", queues.destination_list, name="destination_list"),
     path("queues/destinations/retry", queues.retry_destination, name="destination_retry"),
+    path("queues/retire", subscriptions.retire, name="subscription_retire"),
     path("queues/workers/", queues.worker_list, name="worker_list"),
     path("queues/<deadletters_source:source>/", messages.message_list, name="message_list"),
     path("queues/<deadletters_source:source>/<uuid:message_id>/", messages.detail, name="message_detail"),

@@ -53,3 +53,15 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Workers of {{ $labels.source }} have lost records, because their spool was full or not writable.
+      - alert: DeadlettersSubscriptionMissing
+        expr: max(deadletters_missing_subscriptions) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: No running code has a stored perspective, event type or hook. The Queues page names it.
+      - alert: DeadlettersPerspectiveNeedsAttention
+        expr: max by (perspective, state) (deadletters_perspective_state{state=~"possible_rename|needs_rebuild|rebuild_stopped"}) == 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: The perspective {{ $labels.perspective }} stays behind until someone acts ({{ $labels.state }}).

@@ -16,6 +16,8 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext
 
+from queues.core.sources import ALL_STREAMS
+
 MAX_TEXT = 200
 """Default maximum length of a value."""
 
@@ -109,6 +111,13 @@ class ChoiceField(TextField):
 
     def display(self, value: str) -> str:
         return str(self.choices.get(value, value))
+
+
+class StreamField(TextField):
+    """The name or ID of a stream."""
+
+    def display(self, value: str) -> str:
+        return str(_("All streams")) if value == str(ALL_STREAMS) else super().display(value)
 
 
 class IdField(TextField):

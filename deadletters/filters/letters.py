@@ -23,6 +23,7 @@ from deadletters.filters.fields import (
     IdField,
     OwnerField,
     PatternField,
+    StreamField,
     TextField,
     parse_uuid,
 )
@@ -124,7 +125,7 @@ class LetterFilter(TimeRangeFilter):
     source: str = term(SourceField(label=_("Source"), help_text=_("Service, connector or queue of the message")))
     destination: str = term(TextField(label=_("Destination"), help_text=_("Queue or destination"), max_length=MAX_NAME))
     perspective: str = term(TextField(label=_("Perspective"), help_text=_("Perspective name"), max_length=MAX_NAME))
-    stream: str = term(TextField(label=_("Stream"), max_length=MAX_NAME, help_text=_("Stream name or ID")))
+    stream: str = term(StreamField(label=_("Stream"), max_length=MAX_NAME, help_text=_("Stream name or ID")))
     subject: str = term(
         PatternField(
             r"[^:]*:.*",

@@ -10,6 +10,7 @@ from deadletters.filters.fields import (
     MAX_NAME,
     ChoiceField,
     IdField,
+    StreamField,
     TextField,
     parse_uuid,
 )
@@ -32,7 +33,7 @@ class MessageFilter(ListFilter):
 
     after: NumberedCursor | None = None
     state: str = term(ChoiceField(MESSAGE_STATES, label=_("State")))
-    stream: str = term(TextField(label=_("Stream"), max_length=MAX_NAME))
+    stream: str = term(StreamField(label=_("Stream"), max_length=MAX_NAME))
     q: str = term(IdField(label=_("Message ID")))
 
     title = _("Messages")
@@ -78,7 +79,7 @@ class StreamFilter(ListFilter):
     """Selects streams that are blocked by a dead letter."""
 
     after: StreamCursor | None = None
-    stream: str = term(TextField(label=_("Stream"), max_length=MAX_NAME))
+    stream: str = term(StreamField(label=_("Stream"), max_length=MAX_NAME))
 
     title = _("Blocked streams")
     unfiltered_title = _("All blocked streams")

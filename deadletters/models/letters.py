@@ -1,6 +1,8 @@
 """Dead letters, their occurrences, payload versions and recovery tokens."""
 
+from functools import cached_property
 from typing import Self
+from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
 from django.contrib.postgres.functions import RandomUUID
@@ -13,6 +15,7 @@ from django.utils.translation import gettext, gettext_lazy
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.models.connectors import TaskDelivery
 from deadletters.models.sources import RemoteSource
+from queues.core.sources import ALL_STREAMS
 from queues.db import fetch_value
 from queues.models import Source
 from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
@@ -45,6 +48,9 @@ IS_ROUTABLE = Q(origin__isnull=False) & (
     | Q(origin__unrecoverable_reason__in=ROUTABLE_REASONS)
 )
 """The imported letters that can be sent once they have a destination. Must match `DeadLetter.is_routable`."""
+
+OWN_STREAM_ID = models.Func("pk", "stream_id", function="deadletters_get_own_stream", output_field=models.UUIDField())
+"""Annotate many letters with this as `own_stream_id`, to save a query for each."""
 
 
 class RecoveryStatus(models.IntegerChoices):
@@ -337,6 +343,14 @@ class DeadLetter(models.Model):
 
     def get_absolute_url(self) -> str:
         return reverse("deadletters:letter_detail", args=[self.pk])
+
+    @cached_property
+    def own_stream_id(self) -> UUID | None:
+        """The stream to which the message was sent. It differs from `stream_id` only for a sequential perspective."""
+        if self.stream_id != ALL_STREAMS:
+            return self.stream_id
+        stream_id: UUID | None = DeadLetter.objects.filter(pk=self.pk).values_list(OWN_STREAM_ID, flat=True).first()
+        return stream_id
 
     @property
     def unrecoverable_reason(self) -> str:

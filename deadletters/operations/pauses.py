@@ -17,6 +17,7 @@ from queues import wakeups
 from queues.core.dead_letters import CONNECTOR_PREFIX, REMOTE_PREFIX
 from queues.core.sources import SOURCES
 from queues.models import CircuitState, Destination, PauseKind, Source, SourcePause
+from queues.perspectives.subscriptions import find_perspective
 from queues.store import controls
 from queues.transports.routes import RESERVED_PREFIXES
 
@@ -56,6 +57,8 @@ def pause(
     actor = authorize(user, permissions.TRIAGE, sources=get_affected_sources(source, value.strip()))
     scope = {"source": source, "kind": kind, "value": value.strip()}
     check_pause(**scope, until=until)
+    if source == Source.PERSPECTIVE and (perspective := find_perspective(scope["value"])):
+        scope["value"] = perspective.key
     SourcePause.objects.filter(**scope, until__lte=Now()).delete()
     try:
         with transaction.atomic():

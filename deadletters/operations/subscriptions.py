@@ -21,7 +21,8 @@ from queues.core.sources import PERSPECTIVES
 from queues.db import fetch_all, set_lock_timeout
 from queues.models import DeadLetterSubscription, Perspective
 from queues.perspectives import subscriptions
-from queues.perspectives.missing import MissingSubscription, find_missing_everywhere
+from queues.perspectives.missing import MissingSubscription, SubscriptionKind, find_missing_everywhere
+from queues.perspectives.status import COUNT_CAP
 
 LOCK_TIMEOUT_SECONDS = 10
 
@@ -46,7 +47,7 @@ def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str
     try:
         perspective = Perspective.objects.select_for_update().filter(key=key).first()
         missing = get_missing(key, type)
-        letter_ids = []
+        letter_ids: list[UUID] = []
         if perspective:
             letter_ids = _give_up_letters(perspective, missing, actor)
             event_ids = [row.event_id for row in fetch_all(_EVENT_IDS_SQL, [letter_ids]) if row.event_id]
@@ -76,8 +77,34 @@ def get_missing(key: str, message_type: str) -> MissingSubscription:
     raise ValidationError(message, code="not_missing")
 
 
-def select_unfinished_letters(missing: MissingSubscription) -> QuerySet[DeadLetter]:
-    """Return the letters that retiring a subscription gives up."""
+def describe_effects(missing: MissingSubscription) -> list[str]:
+    """Return the sentences that a user reads before confirming a retirement."""
+    if missing.kind is SubscriptionKind.HOOK:
+        return [_("New dead letters of this type no longer call a hook. Calls that are already queued stay queued.")]
+    count = _select_unfinished_letters(missing)[: COUNT_CAP + 1].count()
+    number = f"{COUNT_CAP:,}+" if count > COUNT_CAP else f"{count:,}"
+    letters = _("Its unresolved dead letters (%(count)s) are given up, and their streams unblocked.") % {
+        "count": number
+    }
+    if missing.kind is SubscriptionKind.EVENT_TYPE:
+        return [
+            _("If the type was renamed, do not retire it. Declare that with rename_type() instead."),
+            _("The perspective skips events of this type, including those already queued. The event store keeps them."),
+            letters,
+            _("If the perspective has applied such events, it will need a rebuild."),
+        ]
+    return [
+        _(
+            "If the perspective was renamed, do not retire it. Add this name to former_names instead, "
+            "or its events will be applied twice."
+        ),
+        _("It receives no more events, and its queue is emptied. The event store and its read model are kept."),
+        letters,
+        _("If its code returns, it catches up or asks for a rebuild."),
+    ]
+
+
+def _select_unfinished_letters(missing: MissingSubscription) -> QuerySet[DeadLetter]:
     return _select_letters(missing).filter(recovery_status__in=_UNFINISHED)
 
 
@@ -87,7 +114,7 @@ def _select_letters(missing: MissingSubscription) -> QuerySet[DeadLetter]:
 
 
 def _give_up_letters(perspective: Perspective, missing: MissingSubscription, actor: Actor) -> list[UUID]:
-    letter_ids = list(select_unfinished_letters(missing).locked().values_list("pk", flat=True))
+    letter_ids = list(_select_unfinished_letters(missing).locked().values_list("pk", flat=True))
     # No drainer would ever finish these recoveries.
     recoveries = perspective.queued_events.filter(dead_letter_id__in=_select_letters(missing).values("pk"))
     for work_id, failure_reason in recoveries.order_by("stream_id").values_list("pk", "failure_reason"):

@@ -7,7 +7,7 @@ from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter, FailureGroup, Generation, RecoveryStatus, SubjectCount
 from queues.db import fetch_distinct
 from queues.masking.text import mask_text
-from queues.models import Destination, PerspectiveSubscription
+from queues.models import Destination, Perspective, PerspectiveSubscription
 
 SAMPLE_SIZE = 1_000
 MAX_DISTINCT_VALUES = 500
@@ -35,7 +35,10 @@ def suggest_values(key: str, term: str) -> Sequence[str]:
             ]
         case "perspective":
             subscriptions = PerspectiveSubscription.objects.order_by("perspective_name")
-            values = subscriptions.values_list("perspective_name", flat=True)[:SAMPLE_SIZE]
+            values = [
+                *(name for each in Perspective.objects.order_by("key")[:SAMPLE_SIZE] for name in each.names),
+                *subscriptions.values_list("perspective_name", flat=True)[:SAMPLE_SIZE],
+            ]
         case "source":
             # The built-in sources are fixed choices of the filter, so only external ones are added here.
             values = [source for source in list_sources() if source not in SOURCES]

@@ -77,7 +77,7 @@ _BASE_LETTER = Shape(
     message_id=Id("source_id"),
     source=MaskedExcerpt(lambda letter: _SOURCE_NAMES.get(letter.source_table, letter.source_table)),
     type=MaskedExcerpt("message_type"),
-    stream_id=Id(null=True),
+    stream_id=Id("own_stream_id", null=True),
     destination=MaskedExcerpt(null=True),
     perspective=MaskedExcerpt("perspective_name", null=True),
     status=Choice(STATUSES, "recovery_status"),

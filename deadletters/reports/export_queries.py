@@ -11,6 +11,7 @@ from django.db.models.functions import Coalesce
 from deadletters.core.exceptions import StaleChange
 from deadletters.letters.queries.rows import LIST_FIELDS, LetterRow
 from deadletters.models import DeadLetter, DeadLetterSubject
+from deadletters.models.letters import OWN_STREAM_ID
 from deadletters.payloads.letters import mask_letter, with_contents
 from queues.db import fetch_all
 from queues.masking.documents import MaskedJSON
@@ -63,7 +64,7 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
     subjects = DeadLetterSubject.objects.order_by("position")[:MAX_SUBJECTS]
     queryset: QuerySet[Any] = (
         DeadLetter.objects.only(*_EXPORT_FIELDS)
-        .annotate(has_exact_bytes=Q(envelope_raw__isnull=False))
+        .annotate(has_exact_bytes=Q(envelope_raw__isnull=False), own_stream_id=OWN_STREAM_ID)
         .prefetch_related(Prefetch("subjects", subjects, to_attr="first_subjects"))
     )
     # SQL writers may not record a size. The stored size is compressed, so `with_contents` truncates as well.

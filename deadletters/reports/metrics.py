@@ -1,6 +1,7 @@
 """Prometheus metrics. They are read from the database, so every web process reports the same values.
 
-Label values come from fixed sets and the names of sources, never from messages, so the number of series is bounded.
+Label values come from fixed sets and the names of sources and perspectives, never from messages, so the number of
+series is bounded.
 """
 
 from collections import Counter, defaultdict
@@ -17,10 +18,13 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
+from deadletters.operations.queries import perspectives
 from deadletters.operations.queries.depth import get_depth
 from deadletters.reports.health import Activity, Health
 from queues.core.sources import SHORT_NAMES
+from queues.masking.text import mask_text
 from queues.models import Destination, ServiceInstance
+from queues.perspectives.status import State
 from queues.store.controls import database_now
 from queues.store.counters import get_counters
 
@@ -34,6 +38,7 @@ class DatabaseCollector(Collector):
         now, connectors = database_now(), load_all_connectors()
         yield from _collect_letters(now, connectors)
         yield from _collect_queues(now)
+        yield from _collect_perspectives(now)
         yield from _collect_health()
         yield from _collect_connectors(connectors)
         yield from _collect_source_workers(connectors)
@@ -86,6 +91,35 @@ def _collect_queues(now: datetime) -> Iterator[Metric]:
     yield GaugeMetricFamily("deadletters_workers", "Live workers, whatever their number of processes.", workers)
     unreachable = Destination.objects.exclude(state="closed").count()
     yield GaugeMetricFamily("deadletters_open_circuits", "Outbox destinations that are unreachable.", unreachable)
+
+
+def _collect_perspectives(now: datetime) -> Iterator[Metric]:
+    def create_gauge(name: str, description: str, *labels: str) -> GaugeMetricFamily:
+        return GaugeMetricFamily(f"deadletters_perspective_{name}", description, labels=["perspective", *labels])
+
+    states = create_gauge("state", "1 for each state that applies to a perspective.", "state")
+    lag = create_gauge("lag_events", "Events that are queued for a perspective.")
+    age = create_gauge("lag_seconds", "How long the oldest of those events has been queued.")
+    blocked = create_gauge("blocked_streams", "Streams that wait for a dead letter.")
+    remaining = create_gauge("progress_remaining", "What remains of a catch-up or rebuild.", "unit")
+    done = create_gauge("progress_done", "What a catch-up or rebuild has finished.", "unit")
+    summary = perspectives.summarize(now)
+    # Series must be unique. A perspective whose names another has taken over counts only as a missing subscription.
+    by_name = {mask_text(each.perspective.name): each for each in summary.statuses if each.perspective.names}
+    for name, status in by_name.items():
+        for state in State:
+            states.add_metric([name, state.value], state in status.states)
+        lag.add_metric([name], status.lag)
+        age.add_metric([name], _get_age(status.oldest_queued_at, now))
+        blocked.add_metric([name], status.blocked_streams)
+        if progress := status.progress:
+            remaining.add_metric([name, progress.unit], progress.remaining)
+            if progress.done is not None:
+                done.add_metric([name, progress.unit], progress.done)
+    yield from (states, lag, age, blocked, remaining, done)
+    yield GaugeMetricFamily(
+        "deadletters_missing_subscriptions", "Subscriptions that no running code has.", len(summary.missing)
+    )
 
 
 def _collect_health() -> Iterator[Metric]:

@@ -20,6 +20,17 @@ CREATE FUNCTION deadletters_get_event_id(p_letter wh_dead_letters) RETURNS uuid 
                      FROM '(?i)^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$')::uuid
 $$;
 
+-- Returns the stream to which a letter's message was sent, given the letter's ID and stream_id. They differ for the
+-- letter of a sequential perspective, whose stream_id is ALL_STREAMS. Locks nothing.
+CREATE FUNCTION deadletters_get_own_stream(p_letter uuid, p_stream uuid) RETURNS uuid LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF p_stream IS DISTINCT FROM queues_queue_stream(true, p_stream) THEN
+        RETURN p_stream;
+    END IF;
+    RETURN coalesce((SELECT e.stream_id FROM wh_event_store e WHERE e.event_id = (
+        SELECT deadletters_get_event_id(l) FROM wh_dead_letters l WHERE l.dead_letter_id = p_letter)), p_stream);
+END $$;
+
 -- Does for up to p_limit unrecovered letters of a perspective, and their blocks, what queues_reorder_events does for
 -- its queued events. Returns true if more may remain.
 -- Locks: the letters in id order, then their streams. The caller has locked the perspective.

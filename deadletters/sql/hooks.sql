@@ -20,7 +20,8 @@ BEGIN
       JOIN queues_dead_letter_subscriptions s ON s.message_type = l.message_type
      CROSS JOIN LATERAL (SELECT jsonb_build_object(
                'dead_letter_id', l.dead_letter_id, 'source', l.source_table, 'message_id', l.source_id,
-               'type', l.message_type, 'perspective', l.perspective_name, 'stream_id', l.stream_id,
+               'type', l.message_type, 'perspective', l.perspective_name,
+               'stream_id', deadletters_get_own_stream(l.dead_letter_id, l.stream_id),
                'cause', l.cause, 'reason', l.failure_reason, 'attempts', l.attempts_when_dlq,
                'occurrence_count', l.occurrence_count, 'generation', l.generation,
                'failure', deadletters_hook_failure(l.error_text, l.failure_detail)) AS payload) t

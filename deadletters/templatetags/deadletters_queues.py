@@ -2,6 +2,7 @@
 
 from datetime import datetime
 from typing import Any
+from uuid import UUID
 
 from django import template
 from django.utils.translation import gettext as _
@@ -9,7 +10,9 @@ from django.utils.translation import gettext_lazy
 
 from deadletters.operations.queries.depth import COUNT_CAP, Depth
 from deadletters.templatetags.deadletters import format_age
+from queues.core.sources import ALL_STREAMS
 from queues.models import PauseKind, Source, SourcePause
+from queues.perspectives.status import State
 
 register = template.Library()
 
@@ -20,6 +23,23 @@ _STATES = {
     "held": ("state-held", gettext_lazy("Blocked")),
     "paused": ("pause", gettext_lazy("Paused")),
     "stopped": ("stop", gettext_lazy("Stopped")),
+}
+_PERSPECTIVE_STATES = {
+    State.RETIRED: ("", "stop", gettext_lazy("Retired")),
+    State.MISSING: ("health-bad", "warning", gettext_lazy("Missing")),
+    State.POSSIBLE_RENAME: ("health-bad", "warning", gettext_lazy("Possible rename")),
+    State.MISSING_TYPE: ("health-bad", "warning", gettext_lazy("Missing type")),
+    State.NEEDS_REBUILD: ("health-bad", "warning", gettext_lazy("Needs rebuild")),
+    State.REBUILD_STOPPED: ("health-bad", "warning", gettext_lazy("Rebuild stopped")),
+    State.BLOCKED: ("message-held", "state-held", gettext_lazy("Blocked")),
+    State.PAUSED: ("message-paused", "pause", gettext_lazy("Paused")),
+    State.NO_WORKER: ("health-bad", "warning", gettext_lazy("No worker")),
+    State.AWAITING_TRANSACTIONS: ("message-delayed", "clock", gettext_lazy("Awaiting transactions")),
+    State.REBUILDING: ("message-in_flight", "running", gettext_lazy("Rebuilding")),
+    State.CATCHING_UP: ("message-in_flight", "running", gettext_lazy("Catching up")),
+    State.DEAD_LETTERS: ("message-delayed", "envelope", gettext_lazy("Dead letters")),
+    State.APPLYING: ("message-in_flight", "running", gettext_lazy("Applying")),
+    State.UP_TO_DATE: ("health-good", "state-recovered", gettext_lazy("Up to date")),
 }
 _DELAY_REASONS = {
     "sent": gettext_lazy("Scheduled by the sender"),
@@ -37,6 +57,19 @@ def message_state(state: str) -> dict[str, Any]:
     """Render the state of a queued message."""
     icon_name, label = _STATES.get(state, _STATES["waiting"])
     return {"css_class": f"message-{state}", "icon_name": icon_name, "label": label}
+
+
+@register.inclusion_tag("deadletters/components/state_chip.html")
+def perspective_state(state: State) -> dict[str, Any]:
+    """Render a state of a perspective."""
+    css_class, icon_name, label = _PERSPECTIVE_STATES[state]
+    return {"css_class": css_class, "icon_name": icon_name, "label": label}
+
+
+@register.filter
+def is_all_streams(stream_id: UUID | None) -> bool:
+    """Return True for the single stream in which a sequential perspective queues its events."""
+    return stream_id == ALL_STREAMS
 
 
 @register.filter

@@ -18,7 +18,7 @@ from deadletters.display.sections import load_section
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter
-from deadletters.operations.queries import depth, pauses
+from deadletters.operations.queries import depth, pauses, perspectives
 from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import overview as queries
 from deadletters.reports.setup import get_setup
@@ -27,6 +27,7 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from queues import stats
+from queues.core.sources import PERSPECTIVES
 
 
 class SectionDefinition(NamedTuple):
@@ -63,6 +64,7 @@ def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> An
             "depth": depths[queue],
             "oldest_due_at": depth.get_depth(queue, now=now, due_only=True).oldest_due_at,
             "pause": paused.get(queue),
+            "perspectives": perspectives.summarize(now) if queue == PERSPECTIVES else None,
         }
         for queue in list_shown_queues()
         if source in (None, queue)
@@ -119,6 +121,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     inline = ("setup", "summary") if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
     value = sections["setup"]["result"].value
+    queues = [queue for queue in list_shown_queues() if filters.source_table in (None, queue)]
     context = {
         "sections": sections,
         "has_steps": value and value["setup"].is_unfinished and (is_empty or value["can_add_rule"]),
@@ -127,7 +130,8 @@ def overview(request: HttpRequest) -> HttpResponse:
         "now": now,
         "source": filters.source,
         "sources": load_section("sources", list_sources).value or [],
-        "has_queue": any(filters.source_table in (None, queue) for queue in list_shown_queues()),
+        "has_queue": bool(queues),
+        "perspectives": PERSPECTIVES in queues and load_section("perspectives", lambda: perspectives.summarize(now)),
     }
     return render(request, "deadletters/overview/overview.html", context)
 

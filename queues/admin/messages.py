@@ -9,7 +9,7 @@ from django.http import HttpRequest
 
 from queues.admin.base import ReadOnlyAdmin, hide_secrets, table
 from queues.admin.records import cursor_table
-from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, Stream
+from queues.models import InboxMessage, OutboxMessage, PerspectiveCursor, PerspectiveEvent, StoredEvent, Stream
 
 BODY_FIELDS = ("event_data", "metadata", "scope", "envelope_raw", "failure_detail")
 
@@ -81,6 +81,8 @@ class PerspectiveEventAdmin(QueueTableAdmin):
 
     @admin.display(description="perspective cursor")
     def cursor(self, row: PerspectiveEvent) -> str:
-        """Return the cursor of the row's perspective in its stream."""
-        queryset = PerspectiveCursor.objects.filter(stream_id=row.stream_id, perspective_name=row.perspective_name)
+        """Return the cursor of the row's perspective in the event's stream."""
+        event = StoredEvent.objects.only("stream_id").filter(pk=row.event_id).first()
+        stream_id = event.stream_id if event else row.stream_id
+        queryset = PerspectiveCursor.objects.filter(stream_id=stream_id, perspective_name=row.perspective_name)
         return cursor_table(queryset)

@@ -109,6 +109,7 @@ ACCESS_RULES = {
     "stream_unblock": page_action(permissions.TRIAGE),
     "destination_list": page(),
     "destination_retry": page_action(permissions.RECOVER),
+    "subscription_retire": form_page(permissions.TRIAGE),
     "worker_list": page(),
     "source_list": page(),
     "source_add": page_action(permissions.ADD_SOURCE),

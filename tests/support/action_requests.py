@@ -6,7 +6,7 @@
 from uuid import uuid4
 
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.core.digests import get_digest
+from deadletters.core.digests import get_digest, get_sort_salt
 from deadletters.groups import rollup
 from deadletters.models import (
     DeadLetter,
@@ -17,7 +17,7 @@ from deadletters.models import (
     SavedView,
     SourceToken,
 )
-from queues.models import Destination, Stream
+from queues.models import Destination, Perspective, Stream
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import get_form_data, select_one
 from tests.support.letter_page import get_hidden_fields
@@ -103,6 +103,11 @@ def destination_request(_page, _letter):
     return "/queues/destinations/retry", {"name": "bank"}
 
 
+def retire_request(_page, _letter):
+    Perspective.objects.create(key="removed", names=["removed"])
+    return "/queues/retire", {"digest": get_digest(get_sort_salt(), "removed", ""), "reason": "no longer needed"}
+
+
 def view_request(page, _letter):
     page.post("/letters/views", {"name": "night", "query": "status=open"})
     return f"/letters/views/{SavedView.objects.get().pk}/change", {"name": "day"}
@@ -147,6 +152,7 @@ REQUEST_BUILDERS = {
     "pause_delete": message_request("pause_delete"),
     "stream_unblock": stream_request,
     "destination_retry": destination_request,
+    "subscription_retire": retire_request,
     "message_run_now": message_request("message_run_now"),
     "message_stop": message_request("message_stop"),
     "message_dead_letter": message_request("message_dead_letter"),

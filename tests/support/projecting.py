@@ -1,10 +1,28 @@
 """Helpers for tests that use the `project` fixture."""
 
 import json
+from uuid import uuid4
 
-from queues import append_event
+from django.db.models import F
+
+from queues import Terminal, append_event, projects
 from queues.core.messages import stream_uuid
-from queues.models import InboxMessage, PerspectiveCursor, ServiceInstance
+from queues.core.registry import registry
+from queues.models import (
+    DeadLetterSubscription,
+    InboxMessage,
+    PendingRebuild,
+    Perspective,
+    PerspectiveCursor,
+    PerspectiveEvent,
+    PerspectiveSubscription,
+    RebuildReason,
+    ServiceInstance,
+    Stage,
+)
+from queues.perspectives import subscribe
+from tests.support.draining import drain
+from tests.support.queued import create_worker, from_now
 
 PERSPECTIVES = "wh_perspective_events"
 UNREPRESENTABLE = {"text": "\x00 \ud800", "number": 10**400}
@@ -35,3 +53,47 @@ def remove_handlers(handlers):
     """Deploy a build without handlers, projections or hooks, and let the old build's workers stop."""
     handlers.__init__()
     ServiceInstance.objects.all().delete()
+
+
+def delete_subscriptions():
+    """Delete the demo's subscriptions, which `migrate` has stored, and its handlers. Needs the `handlers` fixture."""
+    remove_handlers(registry)
+    for model in (Perspective, PerspectiveSubscription, DeadLetterSubscription):
+        model.objects.all().delete()
+
+
+def create_perspectives_in_many_states():
+    """Register and store perspectives. `revenue` is sequential, has the key `sales`, and is blocked by `order-1`."""
+
+    def apply(message):
+        if message.payload == "broken":
+            raise Terminal("Broken")
+
+    delete_subscriptions()
+    Perspective.objects.create(key="sales", names=["sales"])
+    DeadLetterSubscription.objects.create(message_type="test.Sold")
+    projects("revenue", "test.Sold", independent_streams=False, former_names=["sales"])(apply)
+    for name in ("totals", "search_index", "stock", "ratings", "customers", "invoices", "visits"):
+        projects(name, f"test.{name}", independent_streams=True)(apply)
+    subscribe()
+    PerspectiveSubscription.objects.create(perspective_name="invoices", event_type="test.Refund")
+    append_event("order-3", "test.Refund", 1)
+    for stream, payload in [("order-1", 1), ("order-1", "broken"), ("order-2", 1), ("order-1", 1)]:
+        append_event(stream, "test.Sold", payload)
+    drain(PERSPECTIVES)
+
+    create_worker(metadata={"types": [], "perspectives": registry.describe_projections()})
+    Perspective.objects.create(key="clients", names=["clients"])
+    Perspective.objects.create(key="coupons", names=["coupons"], stage=Stage.RETIRED)
+    for key, values in {
+        "search_index": {"rewind_total": 4, "rewind_expiry": from_now(hours=1)},
+        "stock": {"rebuild_reason": RebuildReason.TYPE_ADDED},
+        "customers": {"stage": Stage.POSSIBLE_RENAME},
+        "visits": {"catch_up_total": 5},
+    }.items():
+        Perspective.objects.filter(key=key).update(**values)
+    for key in ("search_index", "ratings"):
+        PendingRebuild.objects.create(perspective_name=key, stream_id=uuid4())
+    for name in ("customers", "visits", "visits"):
+        append_event("customer-1", f"test.{name}", 1)
+    PerspectiveEvent.objects.filter(perspective_name="visits").update(position=F("position") - 10**15)

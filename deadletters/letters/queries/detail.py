@@ -112,7 +112,7 @@ def get_stream_name(letter: DeadLetter) -> str | None:
     `get_letter` does. It is used only if it hashes to the letter's stream id.
     """
     name = getattr(letter, "stream_name", None)
-    return name if name and not as_uuid(name) and stream_uuid(name) == letter.stream_id else None
+    return name if name and not as_uuid(name) and stream_uuid(name) == letter.own_stream_id else None
 
 
 def get_error_line(letter: DeadLetter, occurrence: int) -> str:

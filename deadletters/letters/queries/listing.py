@@ -39,6 +39,7 @@ from deadletters.models import (
 )
 from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
 from deadletters.subjects.queries import get_subject_key
+from queues.models import Perspective
 
 SORT_KEY = ("dead_lettered_at", "dead_letter_id")
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
@@ -457,12 +458,19 @@ def _get_unindexed_condition(filters: LetterFilter) -> Q:
         "operator_disposition": filters.disposition_number,
         "generation": filters.generation,
         "destination": filters.destination,
-        "perspective_name": filters.perspective,
     }
     condition = Q(**{lookup: value for lookup, value in lookups.items() if value not in ("", None)})
+    if filters.perspective:
+        condition &= match_perspective(filters.perspective)
     if filters.is_unassigned:
         condition &= Q(owner=None) | Q(owner="")
     return condition
+
+
+def match_perspective(name: str) -> Q:
+    """Match the letters or queued events of the perspective that has, or once had, a name."""
+    keys = Perspective.objects.filter(names__contains=[name]).values("key")
+    return Q(perspective_name=name) | Q(perspective_name__in=keys)
 
 
 def _scan(

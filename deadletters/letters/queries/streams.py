@@ -79,7 +79,8 @@ def get_stream_context(letter: DeadLetter) -> StreamContext | None:
         return _get_message_context(letter, letter.stream_id, positions, blocked_by)
 
     event_ids = {sibling: UUID(sibling.event_id) for sibling in siblings if sibling.event_id}
-    stored = dict(StoredEvent.objects.filter(event_id__in=event_ids.values()).values_list("event_id", "version"))
+    events = StoredEvent.objects.filter(Q(stream_id=letter.own_stream_id), event_id__in=event_ids.values())
+    stored = dict(events.values_list("event_id", "version"))
     versions: dict[DeadLetter, int] = {
         sibling: stored[event_id] for sibling, event_id in event_ids.items() if event_id in stored
     }
@@ -120,10 +121,11 @@ def _get_event_context(
     version = versions.get(letter)
     if version is None:
         return StreamContext(blocked_by=blocked_by)
-    in_stream = Q(stream_id=letter.stream_id)
-    in_perspective = in_stream & Q(perspective_name=letter.perspective_name)
-    applied_version = PerspectiveCursor.objects.filter(in_perspective).values_list("version", flat=True).first() or 0
-    queued = PerspectiveEvent.objects.filter(in_perspective, processed_at=None)
+    in_stream = Q(stream_id=letter.own_stream_id)
+    in_perspective = Q(perspective_name=letter.perspective_name)
+    cursors = PerspectiveCursor.objects.filter(in_stream, in_perspective)
+    applied_version = cursors.values_list("version", flat=True).first() or 0
+    queued = PerspectiveEvent.objects.filter(in_perspective, Q(stream_id=letter.stream_id), processed_at=None)
     events = (
         StoredEvent.objects.filter(in_stream, version__range=(version - NEIGHBOURS, version + NEIGHBOURS))
         .exclude(version__in=versions.values())

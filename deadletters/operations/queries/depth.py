@@ -49,8 +49,10 @@ WITH ranges (name, starts_at, ends_before) AS (
            SELECT * FROM wh_streams s WHERE s.queue = {queue} AND s.stream_id = w.stream_id LIMIT 1) s ON true
 ), pauses AS (
     SELECT kind, value FROM queues_pauses WHERE source = %(source)s AND (until IS NULL OR until > %(now)s)
-), unreachable AS (
+), unavailable AS (
     SELECT name FROM queues_circuits WHERE state <> 'closed' AND %(source)s = 'wh_outbox'
+    UNION ALL
+    SELECT key FROM queues_perspectives WHERE stage <> 'running' AND %(source)s = 'wh_perspective_events'
 ), states AS (
     SELECT due_range,
            CASE WHEN is_over_limit THEN 'over_limit'
@@ -64,7 +66,7 @@ WITH ranges (name, starts_at, ends_before) AS (
            END AS state,
            count(*) AS message_count,
            min(scheduled_for) FILTER (WHERE is_next AND (
-               lane IN (SELECT name FROM unreachable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
+               lane IN (SELECT name FROM unavailable) OR starts_with(lane, %(remote_prefix)s)) IS NOT TRUE)
                AS oldest_due_at
       FROM messages GROUP BY 1, 2
 ), blocked_streams AS (

@@ -12,14 +12,15 @@ from django.db.models.functions import Concat, Left
 
 from deadletters.core.digests import get_digest
 from deadletters.filters import CursorPage, MessageFilter, NumberedCursor
-from deadletters.operations.queries import pauses
+from deadletters.letters.queries.listing import match_perspective
+from deadletters.operations.queries import pauses, perspectives
 from deadletters.payloads.secrets import load_message_secrets
 from queues import stats
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import attempts_used
 from queues.core.registry import Handler, registry
-from queues.core.sources import PERSPECTIVES, STOPPED_UNTIL
+from queues.core.sources import ALL_STREAMS, PERSPECTIVES, STOPPED_UNTIL
 from queues.masking.text import mask_and_truncate
 from queues.models import (
     CircuitState,
@@ -27,10 +28,12 @@ from queues.models import (
     Destination,
     InboxMessage,
     OutboxMessage,
+    Perspective,
     PerspectiveEvent,
     ServiceInstance,
     Source,
     SourcePause,
+    StoredEvent,
     Stream,
 )
 from queues.store.controls import database_now
@@ -76,7 +79,6 @@ _SOURCE_FIELDS = {
 _UNINDEXED_FILTERS = {
     "type": "message_type",
     "destination": "destination",
-    "perspective": "perspective_name",
     "state": "state",
 }
 
@@ -94,6 +96,7 @@ class QueuedMessage:
         attempt: The number of the current attempt, or of the next one if none is running.
         delay_reason: The last delivery log outcome of a delayed message, "sent" if the sender delayed it,
             or "" if unknown.
+        event: Set for the event of a perspective.
     """
 
     id: UUID
@@ -119,6 +122,7 @@ class QueuedMessage:
     worker: ServiceInstance | None
     worker_id: UUID | None
     dead_letter_id: UUID | None
+    event: perspectives.QueuedEvent | None
 
     @property
     def is_stopped(self) -> bool:
@@ -154,20 +158,23 @@ def get_page(source: str, filters: MessageFilter) -> MessagePage:
     lookups = {field: value for name, field in _UNINDEXED_FILTERS.items() if (value := getattr(filters, name, ""))}
     if filters.state == "stopped":
         del lookups["state"]  # The due-time index finds stopped messages exactly.
+    condition = Q(**lookups)
+    if perspective := getattr(filters, "perspective", ""):
+        condition &= match_perspective(perspective)
 
     truncated = is_capped = False
-    if lookups and filters.message_id is None and not filters.stream:
+    if condition and filters.message_id is None and not filters.stream:
         # Scan once, and take both the total and the page from the matching keys.
         candidates = _filter_by_index(get_queued(source), filters, now).order_by(*ORDER)
         messages = with_state(source, now).order_by(*ORDER)
-        keys = list(messages.filter(**lookups, pk__in=candidates.values("pk")[:SCAN_LIMIT]).values_list(*ORDER, "pk"))
+        keys = list(messages.filter(condition, pk__in=candidates.values("pk")[:SCAN_LIMIT]).values_list(*ORDER, "pk"))
         after = filters.after
         ids = [pk for due_at, position, pk in keys if after is None or (due_at, position) > (after.at, after.position)]
         rows = list(messages.filter(pk__in=ids[: filters.size + 1]))
         total = len(keys)
         truncated = candidates.values("position")[SCAN_LIMIT : SCAN_LIMIT + 1].exists()
     else:
-        messages = _filter_by_index(with_state(source, now), filters, now).filter(**lookups)
+        messages = _filter_by_index(with_state(source, now), filters, now).filter(condition)
         ordering = ("position",) if filters.stream else ORDER
         rows = list(_filter_after_cursor(messages, filters).order_by(*ordering)[: filters.size + 1])
         if filters.is_empty:
@@ -240,6 +247,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
         unreachable = set(destinations.values_list("name", flat=True))
 
     secrets = load_message_secrets(source, [row.pk for row in rows if row.error_line])
+    events = perspectives.describe_events(rows) if source == PERSPECTIVES else {}
     messages = []
     for row in rows:
         error = secrets[row.pk].hide(row.error_line)
@@ -253,7 +261,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
         messages.append(
             QueuedMessage(
                 id=row.pk,
-                name=name,
+                name=events[row.pk].name if events else name,
                 destination=getattr(row, "destination", None) or "",
                 state=row.state,
                 stream_id=row.stream_id,
@@ -275,6 +283,7 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
                 worker=workers_by_id.get(worker_ids[row.pk]) if in_flight else None,
                 worker_id=worker_ids.get(row.pk),
                 dead_letter_id=row.dead_letter_id,
+                event=events.get(row.pk),
             )
         )
     return messages
@@ -326,12 +335,23 @@ def _filter_by_index(rows: QuerySet[Any], filters: MessageFilter, now: datetime)
     if filters.message_id is not None:
         rows = rows.filter(pk=filters.message_id)
     if filters.stream:
-        rows = rows.filter(stream_id__in=filters.stream_ids)
+        rows = rows.filter(_match_streams(rows.model, filters.stream_ids))
     if filters.state == "stopped":
         return rows.filter(scheduled_for__gte=STOPPED_UNTIL)
     if filters.state == "delayed":
         return rows.filter(scheduled_for__gt=now, scheduled_for__lt=STOPPED_UNTIL)
     return rows.filter(scheduled_for__lte=now) if filters.state in ("waiting", "paused") else rows
+
+
+def _match_streams(model: type[Model], stream_ids: Sequence[UUID]) -> Q:
+    """Match the messages of streams. In sequential perspectives, only the newest `SCAN_LIMIT` events are looked up."""
+    condition = Q(stream_id__in=stream_ids)
+    sequential = Perspective.objects.filter(is_sequential=True).values_list("key", flat=True)
+    if model is PerspectiveEvent and (keys := list(sequential)):
+        events = StoredEvent.objects.filter(stream_id__in=stream_ids).order_by("-stream_id", "-version")
+        event_ids = list(events.values_list("pk", flat=True)[:SCAN_LIMIT])
+        condition |= Q(stream_id=ALL_STREAMS, perspective_name__in=keys, event_id__in=event_ids)
+    return condition
 
 
 def _filter_after_cursor(rows: QuerySet[Any], filters: MessageFilter) -> QuerySet[Any]:

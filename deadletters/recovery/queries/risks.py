@@ -80,8 +80,8 @@ def find_overtaken(run_id: UUID) -> Affected:
         SELECT (SELECT count(*) FROM letters l JOIN recovered r USING (source_table, stream_id)
                  WHERE r.position > (l.source_row->>'position')::bigint)
              + (SELECT count(*) FROM letters l
-                  JOIN wh_perspective_cursors c USING (stream_id, perspective_name)
                   JOIN wh_event_store e ON e.event_id = (l.source_row->>'event_id')::uuid
+                  JOIN wh_perspective_cursors c ON c.stream_id = e.stream_id AND c.perspective_name = l.perspective_name
                  WHERE l.source_table = 'wh_perspective_events' AND c.version > e.version) AS count
     """  # noqa: S608 - built from constants
     return Affected(count=query_items(sql, run_id)[0].count)

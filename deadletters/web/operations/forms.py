@@ -74,6 +74,13 @@ class RetryDestinationForm(forms.Form):
     name = forms.CharField(strip=False)
 
 
+class RetireForm(ActionForm):
+    """Retire a missing subscription. A salted digest identifies it, because its names may be masked."""
+
+    digest = forms.CharField(widget=forms.HiddenInput)
+    reason = ReasonField()
+
+
 class MessageActionForm(ActionForm):
     """An action on a queued message. `digest` is the `QueuedMessage.digest` that the user saw."""
 

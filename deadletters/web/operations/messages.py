@@ -157,7 +157,7 @@ def _render_message(
         # The lease expiry is left out, because it is renewed while nothing else changes.
         progress = (message.state, message.due_at, message.attempt, message.delays, details.error, len(history.events))
         obstacles = (message.worker_id, message.held_by, message.is_behind, message.is_unreachable, message.pause)
-        version = get_digest(progress, obstacles, message.behind_until)
+        version = get_digest(progress, obstacles, message.behind_until, message.event)
         if is_poll and request.headers["X-Version"] == version:
             return HttpResponse(status=HTTPStatus.NO_CONTENT)
         initial = {"digest": message.digest}

@@ -19,8 +19,8 @@ from deadletters.core.exceptions import AlreadyPaused
 from deadletters.core.rights import get_allowed_sources
 from deadletters.display.sections import load_section
 from deadletters.filters import StreamFilter
-from deadletters.operations import pauses, services
-from deadletters.operations.queries import depth, streams, workers
+from deadletters.operations import pauses, services, subscriptions
+from deadletters.operations.queries import depth, perspectives, streams, workers
 from deadletters.operations.queries import pauses as pause_queries
 from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.recovery.queries import build_retries
@@ -106,10 +106,15 @@ def _render_overview(
     all_workers = load_section("workers", workers.get_workers)
     unhandled = load_section("unhandled types", lambda: workers.get_unhandled_lanes(all_workers.value or (), now=now))
     form = form or PauseForm()
-    form.limit_scopes(get_allowed_sources(request.user, permissions.TRIAGE))
+    allowed = get_allowed_sources(request.user, permissions.TRIAGE)
+    form.limit_scopes(allowed)
+    summary = load_section("perspectives", partial(perspectives.summarize, now))
+    missing = summary.value.missing if summary.value else ()
     context = {
         "cards": cards,
         "totals": totals,
+        "perspectives": summary,
+        "can_retire": any(allowed.covers(subscriptions.get_affected_sources(each.key)) for each in missing),
         "pauses": active_pauses,
         "workers": all_workers,
         "has_live_worker": any(worker.is_alive for worker in all_workers.value or ()),

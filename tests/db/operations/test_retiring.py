@@ -2,6 +2,7 @@
 
 import pytest
 from django.core.exceptions import PermissionDenied, ValidationError
+from django.core.management import CommandError, call_command
 
 from deadletters.letters.services import recover
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus
@@ -9,9 +10,20 @@ from deadletters.operations.subscriptions import retire_subscription
 from queues import Terminal, append_event
 from queues.models import DeadLetterSubscription, Perspective, PerspectiveEvent, Stage, Stream
 from tests.support.draining import drain
-from tests.support.projecting import PERSPECTIVES, append_events, applied_versions, remove_handlers
+from tests.support.projecting import (
+    PERSPECTIVES,
+    append_events,
+    applied_versions,
+    delete_subscriptions,
+    remove_handlers,
+)
 
 pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture(autouse=True)
+def _without_demo(db, handlers):
+    delete_subscriptions()
 
 
 @pytest.mark.parametrize("is_recovering", [False, True])
@@ -67,3 +79,14 @@ def test_subscription_that_is_not_missing_is_refused(project, other_operator, na
     project()
     with pytest.raises(ValidationError):
         retire_subscription(**names, user=other_operator)
+
+
+def test_command_retires_by_any_name_after_confirmation():
+    Perspective.objects.create(key="old", names=["new", "old"])
+    with pytest.raises(CommandError):
+        call_command("dead_letters", "retire", "--perspective=new")
+    assert Perspective.objects.get().stage == Stage.RUNNING
+
+    call_command("dead_letters", "retire", "--perspective=new", "--yes")
+
+    assert Perspective.objects.get().stage == Stage.RETIRED

@@ -13,6 +13,7 @@ from deadletters.models import ConnectorState, RecoveryStatus, RemoteSource
 from queues import send
 from tests.support.connectors import WEBHOOK_CONFIG
 from tests.support.factories import create_letter
+from tests.support.projecting import create_perspectives_in_many_states
 
 pytestmark = pytest.mark.django_db
 
@@ -90,10 +91,24 @@ def test_data_adds_no_series(client):
     assert after["deadletters_letters", "other", "open"] == 1
 
 
-def test_documentation_and_example_rules_name_real_metrics(client):
+def test_documentation_and_example_rules_name_real_metrics(client, handlers):
     ConnectorState.objects.create(name="billing")
     RemoteSource.objects.create(name="shop")
+    create_perspectives_in_many_states()
     names = {name for name, *_labels in scrape(client)}
 
     assert set(re.findall(r"^\| `(deadletters_\w+)`", (ROOT / "docs/how-to/metrics.md").read_text(), re.M)) == names
     assert set(re.findall(r"deadletters_\w+", (ROOT / "deploy/prometheus-rules.yml").read_text())) <= names
+
+
+def test_values_reflect_perspectives(client, handlers):
+    create_perspectives_in_many_states()
+
+    samples = scrape(client)
+
+    assert samples["deadletters_perspective_state", "search_index", "rebuilding"] == 1
+    assert samples["deadletters_perspective_state", "search_index", "up_to_date"] == 0
+    assert samples["deadletters_perspective_progress_done", "search_index", "streams"] == 3
+    assert samples["deadletters_perspective_lag_events", "revenue"] == 2
+    assert samples["deadletters_perspective_blocked_streams", "revenue"] == 1
+    assert samples["deadletters_missing_subscriptions",] == 3

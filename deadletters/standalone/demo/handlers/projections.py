@@ -6,7 +6,13 @@ from deadletters.standalone.demo.models import CustomerBalance, OrderTotal
 from queues import Message, Subject, attributed, projects
 
 
-@projects("order_totals", "shop.OrderPlaced", independent_streams=True, max_attempts=3)
+@projects(
+    "order_totals",
+    "shop.OrderPlaced",
+    independent_streams=True,
+    reset=lambda: OrderTotal.objects.all().delete(),
+    max_attempts=3,
+)
 def order_totals(message: Message) -> None:
     """Store an order's total. Deliberately fails for gifts, which have none."""
     event = message.payload

@@ -1,0 +1,39 @@
+"""The `retire` subcommand."""
+
+from typing import Any
+
+from deadletters.audit.log import authorize
+from deadletters.core import permissions
+from deadletters.management.subcommands.base import SUCCESS, Context, UsageError, add_subcommand, parse_non_empty
+from deadletters.management.subcommands.options import add_comment_option
+from deadletters.operations import subscriptions
+from queues.models import Perspective, Stage
+from queues.perspectives.subscriptions import find_perspective
+
+
+def register(subparsers: Any) -> None:
+    description = "retire a perspective, an event type or a dead-letter hook that the running code lacks"
+    parser = add_subcommand(subparsers, "retire", handle_retire, description)
+    target = parser.add_mutually_exclusive_group(required=True)
+    target.add_argument("--perspective", metavar="NAME", type=parse_non_empty, help="any name of the perspective")
+    target.add_argument("--hook", metavar="TYPE", type=parse_non_empty, help="the message type that the hook watched")
+    parser.add_argument("--type", type=parse_non_empty, help="retire only this event type of the perspective")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    add_comment_option(parser)
+
+
+def handle_retire(context: Context) -> int:
+    options = context.options
+    if options.hook and options.type:
+        raise UsageError("--type requires --perspective.")
+    key, message_type = options.perspective or "", options.hook or options.type or ""
+    authorize(context.user, permissions.TRIAGE, sources=subscriptions.get_affected_sources(key))
+    # A key comes first, because it is all that a perspective has left when another has taken over its names.
+    if perspective := Perspective.objects.exclude(stage=Stage.RETIRED).filter(key=key).first() or find_perspective(key):
+        key = perspective.key
+    for effect in subscriptions.describe_effects(subscriptions.get_missing(key, message_type)):
+        context.write_message(effect)
+    context.confirm("Retire the subscription?")
+    count = subscriptions.retire_subscription(key=key, type=message_type, user=context.user, reason=options.comment)
+    context.write_result({"given_up": count}, f"Retired. Dead letters given up: {count:,}.")
+    return SUCCESS

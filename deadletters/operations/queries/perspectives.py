@@ -1,0 +1,80 @@
+"""The state of the perspectives, for pages and metrics."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from queues import renames
+from queues.models import Perspective, ServiceInstance, Stage, StoredEvent
+from queues.perspectives.missing import Code, MissingSubscription, SubscriptionKind, find_missing_everywhere
+from queues.perspectives.status import State, Status, get_statuses
+
+ATTENTION_STATES = (
+    State.MISSING,
+    State.POSSIBLE_RENAME,
+    State.MISSING_TYPE,
+    State.NEEDS_REBUILD,
+    State.REBUILD_STOPPED,
+)
+"""The states that last until a person acts, and that no dead letter reports."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class PerspectiveSummary:
+    statuses: Sequence[Status]
+    missing: Sequence[MissingSubscription]
+
+    @property
+    def behind(self) -> list[Status]:
+        """The perspectives that are behind for another reason than newly appended events."""
+        return [each for each in self.statuses if each.state not in (State.RETIRED, State.APPLYING, State.UP_TO_DATE)]
+
+    @property
+    def needing_attention(self) -> list[str]:
+        return [each.perspective.name for each in self.statuses if each.state in ATTENTION_STATES]
+
+    @property
+    def missing_hooks(self) -> list[MissingSubscription]:
+        return [each for each in self.missing if each.kind is SubscriptionKind.HOOK]
+
+
+def summarize(now: datetime) -> PerspectiveSummary:
+    """Return every perspective, with the retired ones last, and the subscriptions that can be retired."""
+    missing = find_missing_everywhere()
+    statuses = sorted(get_statuses(now=now, missing=missing), key=lambda status: status.state is State.RETIRED)
+    return PerspectiveSummary(statuses=statuses, missing=missing)
+
+
+@dataclass(frozen=True, kw_only=True)
+class QueuedEvent:
+    """What a queued event's own row does not say.
+
+    Attributes:
+        name, stage: The newest name and the stage of its perspective.
+        unapplied_type: Its type, if no live worker applies that to the perspective. Otherwise "".
+    """
+
+    name: str
+    stage: str
+    unapplied_type: str
+
+
+def describe_events(rows: Sequence[Any]) -> dict[UUID, QueuedEvent]:
+    """Describe `PerspectiveEvent` rows by their primary key, in a fixed number of queries."""
+    if not rows:
+        return {}
+    renames.load()
+    workers = Code(ServiceInstance.objects.live(), include_own=False)
+    stored = Perspective.objects.in_bulk({row.perspective_name for row in rows})
+    types = dict(StoredEvent.objects.filter(pk__in=[row.event_id for row in rows]).values_list("pk", "event_type"))
+    events = {}
+    for row in rows:
+        key, event_type = row.perspective_name, types.get(row.event_id, "")
+        perspective = stored.get(key) or Perspective(key=key, names=[key], stage=Stage.RUNNING)
+        is_applied = event_type in workers.get_event_types(perspective.names)
+        events[row.pk] = QueuedEvent(
+            name=perspective.name, stage=perspective.stage, unapplied_type="" if is_applied else event_type
+        )
+    return events
