@@ -121,7 +121,6 @@ def overview(request: HttpRequest) -> HttpResponse:
     inline = ("setup", "summary") if is_empty else INLINE_SECTIONS
     sections = {name: _get_section_context(request, name, now, load=name in inline) for name in SECTIONS}
     value = sections["setup"]["result"].value
-    queues = [queue for queue in list_shown_queues() if filters.source_table in (None, queue)]
     context = {
         "sections": sections,
         "has_steps": value and value["setup"].is_unfinished and (is_empty or value["can_add_rule"]),
@@ -130,8 +129,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "now": now,
         "source": filters.source,
         "sources": load_section("sources", list_sources).value or [],
-        "has_queue": bool(queues),
-        "perspectives": PERSPECTIVES in queues and load_section("perspectives", lambda: perspectives.summarize(now)),
+        "has_queue": any(filters.source_table in (None, queue) for queue in list_shown_queues()),
     }
     return render(request, "deadletters/overview/overview.html", context)
 

@@ -5,6 +5,7 @@ from playwright.sync_api import expect
 
 from deadletters.models import DeadLetter
 from queues import handles, send
+from queues.models import Perspective
 from tests.support.browser import sign_in
 from tests.support.draining import drain
 from tests.support.queued import block_stream
@@ -114,3 +115,15 @@ def test_unblocked_stream_continues(open_page, handled):
 
     drain()
     assert handled == [2]
+
+
+def test_missing_perspective_is_reported_and_retired(open_page):
+    Perspective.objects.create(key="removed", names=["removed"])
+    page = open_page()
+    sign_in(page, "olga", "/")
+
+    page.get_by_role("link", name="View perspectives").click()
+    page.get_by_role("link", name="Retire").click()
+    page.get_by_role("region", name="Perspective removed").get_by_role("button", name="Retire").click()
+
+    expect(page.locator("[data-state=retired]")).to_be_visible()

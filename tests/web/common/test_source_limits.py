@@ -43,6 +43,7 @@ from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
 from deadletters.reports.overview import get_top_groups
+from queues.core.sources import PERSPECTIVES
 from queues.models import SourcePause
 from tests.support import shell
 from tests.support.access_table import API_RULES
@@ -168,7 +169,7 @@ def test_page_action_needs_its_permission_for_the_source(signed_in, admin_client
     assert table_checksums() == before
     assert list(OperatorAction.objects.filter(actor="sam").values_list("action", flat=True)) == ["denied"]
 
-    join(stranger, [INBOX, OUTBOX, *RemoteSource.objects.values_list("name", flat=True)])
+    join(stranger, [INBOX, OUTBOX, PERSPECTIVES, *RemoteSource.objects.values_list("name", flat=True)])
     assert client.post(url, data).status_code in ((403,) if name in NEED_EVERY_SOURCE else (200, 302))
     assert OperatorAction.objects.filter(actor="sam").exclude(action="denied").exists() != (name in NEED_EVERY_SOURCE)
 

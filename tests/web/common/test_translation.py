@@ -46,7 +46,7 @@ DATA = (
     *("erasure request", "night shift", "night", "day", "deploying", "refunded"),
     *("shop.PlaceOrder", "by.Hand", "ValueError", "order_id", "order"),
     *("root", "olga", "lea", "vera", "bank", "shop", "totals", "tenant", "headers", "host-a", "city", "Bonn"),
-    *("billing", "retired"),
+    *("billing", "retired", "removed", "no longer needed", "order_totals", "customer_balances"),
     *(f"(?<=“){policy['name']}(?=”)" for policy in DEFAULT_POLICIES),
 )
 """Text that comes from the test data, and the stored names of policies."""

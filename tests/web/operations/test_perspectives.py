@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from django.urls import reverse
 
 from deadletters.filters import NumberedCursor, PerspectiveFilter
 from deadletters.letters.queries.streams import get_stream_context
@@ -14,11 +15,13 @@ from queues.core.messages import stream_uuid
 from queues.core.sources import ALL_STREAMS
 from queues.models import InboxMessage, Perspective, PerspectiveCursor, SourcePause, Stage
 from tests.support.factories import create_run
-from tests.support.html import get_form_data, get_text, select, select_one
+from tests.support.html import HTMX, get_form_data, get_text, select, select_one
 from tests.support.projecting import PERSPECTIVES, create_perspectives_in_many_states
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
+
+OVERVIEW_SECTION = reverse("deadletters:overview_section", args=["queues"])
 
 
 @pytest.fixture(autouse=True)
@@ -47,7 +50,7 @@ def test_queues_page_gives_the_state_of_each_perspective(page):
 
 
 def test_overview_names_perspectives_that_need_a_person(page):
-    text = get_text(page.get("/"), "#perspective-problems")
+    text = get_text(page.get(OVERVIEW_SECTION, headers=HTMX), "#perspective-problems")
 
     assert "stock" in text
     assert "visits" not in text
@@ -69,7 +72,7 @@ def test_second_retirement_is_a_conflict(page):
 def test_names_are_masked(page):
     Perspective.objects.create(key="password=hunter2hunter2", names=["password=hunter2hunter2"] * 2)
 
-    for url in ("/", "/queues/", "/queues/retire", "/metrics"):
+    for url in (OVERVIEW_SECTION, "/queues/", "/queues/retire", "/metrics"):
         assert "hunter2" not in page.get(url).text
 
 
