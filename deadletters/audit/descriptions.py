@@ -139,7 +139,7 @@ ACTIONS = {
     "change_pause": (gettext_lazy("Change pause"), gettext_lazy("Changed the pause of %(pause_target)s")),
     "resume": (gettext_lazy("Resume queue"), gettext_lazy("Resumed %(pause_target)s")),
     "retry_destination": (gettext_lazy("Retry destination"), gettext_lazy("Retried destination %(destination)s")),
-    "retire_subscription": (gettext_lazy("Retire subscription"), gettext_lazy("Retired %(kind)s %(subscription)s")),
+    "retire_subscription": (gettext_lazy("Retire subscription"), gettext_lazy("Retired %(perspective)s")),
     "save_view": (gettext_lazy("Save view"), gettext_lazy("Saved the view “%(view)s”")),
     "change_view": (gettext_lazy("Change view"), gettext_lazy("Changed the view “%(view)s”")),
     "remove_view": (gettext_lazy("Remove view"), gettext_lazy("Removed the view “%(view)s”")),
@@ -150,6 +150,8 @@ _FIELD_LABELS = {
     "operator_disposition": gettext_lazy("decision"),
     "fixed_in_generation": gettext_lazy("fixed in build"),
     "muted_until_generation": gettext_lazy("muted until build"),
+    "perspective": gettext_lazy("perspective"),
+    "type": gettext_lazy("type"),
     "suffix": gettext_lazy("end of the token"),
     "grace_hours": gettext_lazy("hours until older tokens expire"),
     "muted_until_count": gettext_lazy("muted until letter count"),  # In entries of version 0.1.0.
@@ -203,7 +205,6 @@ def describe(action: OperatorAction) -> str:
         values[name] = get_label(values[name])
     source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
-    values["subscription"] = " → ".join(filter(None, (values["type"], values["perspective"])))
     summary = _get_summary_format(code, before, after) % values
 
     if code in ("edit", "restore"):
@@ -220,6 +221,12 @@ def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str
         return _("Tried to recover: %(outcome)s")
     if code == "stop" and after.get("outcome") == "revoked":
         return _("Stopped the message and revoked its current attempt")
+    if code == "retire_subscription" and after.get("type"):
+        return (
+            _("Retired %(type)s for %(perspective)s")
+            if after.get("perspective")
+            else _("Retired the hook for %(type)s")
+        )
     if code == "export" and after.get("filter"):
         return _("Exported %(filter)s as %(format)s")
     if code == "save_view" and after.get("shared"):

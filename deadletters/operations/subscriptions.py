@@ -58,7 +58,7 @@ def retire_subscription(*, key: str = "", type: str = "", user: Any, reason: str
         if not isinstance(error.__cause__, errors.LockNotAvailable | errors.DeadlockDetected):
             raise
         raise ValidationError(_("Another transaction is using the subscription. Try again."), code="busy") from error
-    after = {"kind": str(missing.kind), "perspective": missing.name, "type": type, "letters": len(letter_ids)}
+    after = {"perspective": missing.name, "type": type, "letters": len(letter_ids)}
     log.record(actor=actor, action="retire_subscription", after=after, reason=reason)
     return len(letter_ids)
 
