@@ -18,7 +18,7 @@ from deadletters.display.sections import load_section
 from deadletters.groups.queries import trends
 from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter
-from deadletters.operations.queries import depth, pauses
+from deadletters.operations.queries import depth, pauses, perspectives
 from deadletters.operations.queries.usage import list_shown_queues
 from deadletters.reports import overview as queries
 from deadletters.reports.setup import get_setup
@@ -27,6 +27,7 @@ from deadletters.web.common.http import wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from queues import stats
+from queues.core.sources import PERSPECTIVES
 
 
 class SectionDefinition(NamedTuple):
@@ -63,6 +64,7 @@ def _load_queues(_request: HttpRequest, now: datetime, source: str | None) -> An
             "depth": depths[queue],
             "oldest_due_at": depth.get_depth(queue, now=now, due_only=True).oldest_due_at,
             "pause": paused.get(queue),
+            "perspectives": perspectives.summarize(now) if queue == PERSPECTIVES else None,
         }
         for queue in list_shown_queues()
         if source in (None, queue)
