@@ -5,7 +5,6 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import OperationalError, transaction
-from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 from psycopg import errors
 
@@ -17,6 +16,7 @@ from deadletters.letters.services.bulk import BATCH_ROWS
 from deadletters.letters.services.triage import save_values
 from deadletters.letters.store import move_manually
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.models.letters import DeadLetterQuerySet
 from queues.core.sources import PERSPECTIVES
 from queues.db import fetch_all, set_lock_timeout
 from queues.models import DeadLetterSubscription, Perspective
@@ -104,11 +104,11 @@ def describe_effects(missing: MissingSubscription) -> list[str]:
     ]
 
 
-def _select_unfinished_letters(missing: MissingSubscription) -> QuerySet[DeadLetter]:
+def _select_unfinished_letters(missing: MissingSubscription) -> DeadLetterQuerySet:
     return _select_letters(missing).filter(recovery_status__in=_UNFINISHED)
 
 
-def _select_letters(missing: MissingSubscription) -> QuerySet[DeadLetter]:
+def _select_letters(missing: MissingSubscription) -> DeadLetterQuerySet:
     letters = DeadLetter.objects.filter(source_table=PERSPECTIVES, perspective_name=missing.key)
     return letters.filter(message_type=missing.type) if missing.type else letters
 

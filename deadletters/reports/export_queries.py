@@ -64,7 +64,8 @@ def load_chunk(rows: Sequence[LetterRow], *, with_payload: bool) -> list[DeadLet
     subjects = DeadLetterSubject.objects.order_by("position")[:MAX_SUBJECTS]
     queryset: QuerySet[Any] = (
         DeadLetter.objects.only(*_EXPORT_FIELDS)
-        .annotate(has_exact_bytes=Q(envelope_raw__isnull=False), own_stream_id=OWN_STREAM_ID)
+        .annotate(has_exact_bytes=Q(envelope_raw__isnull=False))
+        .annotate(own_stream_id=OWN_STREAM_ID)  # type: ignore[no-redef]  # Fills the cached property.
         .prefetch_related(Prefetch("subjects", subjects, to_attr="first_subjects"))
     )
     # SQL writers may not record a size. The stored size is compressed, so `with_contents` truncates as well.

@@ -35,7 +35,7 @@ class MissingSubscription:
     type: str = ""
 
 
-class Code:
+class KnownHandlers:
     """The handlers and projections that some workers have reported, and optionally those of this process."""
 
     def __init__(self, instances: QuerySet[ServiceInstance], *, include_own: bool) -> None:
@@ -63,7 +63,7 @@ def find_possible_former_names() -> list[str]:
     """Return the perspectives that this build lacks, and so may have renamed without saying so."""
     names = {each.name for each in find_missing_in_build() if each.kind is SubscriptionKind.PERSPECTIVE}
     # If this service has just dropped a perspective, another service may have it only because it runs the old code.
-    previous = Code(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
+    previous = KnownHandlers(heartbeat.get_recent_instances().filter(service_name=conf().service), include_own=False)
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED):
         if previous.get_event_types(perspective.names) and not any(map(registry.projection, perspective.names)):
             names.add(perspective.name)
@@ -77,7 +77,7 @@ def find_missing_everywhere() -> list[MissingSubscription]:
 
 def _find_missing(instances: QuerySet[ServiceInstance]) -> list[MissingSubscription]:
     renames.load()
-    code = Code(instances, include_own=True)
+    code = KnownHandlers(instances, include_own=True)
     subscribed = load_subscribed_types()
     missing = []
     for perspective in Perspective.objects.exclude(stage=Stage.RETIRED).order_by("key"):

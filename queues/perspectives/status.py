@@ -12,7 +12,7 @@ from queues.conf import dead_letter_store
 from queues.core.sources import PERSPECTIVES
 from queues.db import Row, fetch_all
 from queues.models import Perspective, ServiceInstance, SourcePause, Stage
-from queues.perspectives.missing import Code, MissingSubscription
+from queues.perspectives.missing import KnownHandlers, MissingSubscription
 
 COUNT_CAP = 10_000
 PROGRESS_CAP = 1_000_000
@@ -125,7 +125,7 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
     # An event moves from its queue to the letters, so reading them in that order cannot overlook it.
     store = dead_letter_store()
     with_letters = store.find_perspectives_with_letters() if store else set()
-    workers = Code(ServiceInstance.objects.live(), include_own=False)
+    workers = KnownHandlers(ServiceInstance.objects.live(), include_own=False)
     pauses = SourcePause.objects.filter(Q(until=None) | Q(until__gt=now), source=PERSPECTIVES)
     paused = set(pauses.values_list("value", flat=True))
 

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from queues import renames
 from queues.models import Perspective, ServiceInstance, Stage, StoredEvent
-from queues.perspectives.missing import Code, MissingSubscription, SubscriptionKind, find_missing_everywhere
+from queues.perspectives.missing import KnownHandlers, MissingSubscription, SubscriptionKind, find_missing_everywhere
 from queues.perspectives.status import State, Status, get_statuses
 
 ATTENTION_STATES = (
@@ -66,7 +66,7 @@ def describe_events(rows: Sequence[Any]) -> dict[UUID, QueuedEvent]:
     if not rows:
         return {}
     renames.load()
-    workers = Code(ServiceInstance.objects.live(), include_own=False)
+    workers = KnownHandlers(ServiceInstance.objects.live(), include_own=False)
     stored = Perspective.objects.in_bulk({row.perspective_name for row in rows})
     types = dict(StoredEvent.objects.filter(pk__in=[row.event_id for row in rows]).values_list("pk", "event_type"))
     events = {}
