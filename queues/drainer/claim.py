@@ -31,7 +31,6 @@ class Claim:
         claimed_at: The `time.monotonic()` value at the time of the claim.
         start_by: The `time.monotonic()` value after which messages that have not started are released.
         renew_at: The `time.monotonic()` value at which the lease is next renewed.
-        batch_commit: Its messages may share transactions.
         jobs: The jobs whose messages have not all been recorded or released yet.
         is_abandoned: The process is about to release the unstarted messages and exit, so none may start.
     """
@@ -42,7 +41,6 @@ class Claim:
     claimed_at: float
     start_by: float
     renew_at: float
-    batch_commit: bool = False
     jobs: set["Job"] = field(default_factory=set)
     is_abandoned: bool = False
 
@@ -107,20 +105,19 @@ def claim_jobs(lane: Lane, kind: ClaimKind, *, limit: int, per_stream: int, jour
 
     now = time.monotonic()
     claim = Claim(lane, lease, journal, now, now + tuning.RELEASE_UNSTARTED_SECONDS, now + conf().renewal_seconds)
-    claim.batch_commit = dispatch.may_share_transactions(lane.queue, lane.handler, rows)
     jobs = _divide(claim, deliveries)
     claim.jobs.update(jobs)
     return jobs
 
 
 def _divide(claim: Claim, deliveries: list[Delivery]) -> list[Job]:
-    """Create one job per stream or unordered message, or per commit batch if the claim has `batch_commit`."""
+    """Create one job per stream or unordered message, or per commit batch if the handler uses `batch_commit`."""
     sequences: dict[object, list[Delivery]] = defaultdict(list)
     for delivery in deliveries:
         sequences[delivery.row.stream_id or delivery.index].append(delivery)
 
     batch_size = 1
-    if claim.batch_commit:
+    if claim.lane.handler and claim.lane.handler.batch_commit:
         batch_size = min(conf().commit_batch_size, math.ceil(len(deliveries) / claim.lane.concurrency))
 
     jobs: list[Job] = []

@@ -65,17 +65,6 @@ def get_handler(queue: Queue, lane: str) -> Handler | None:
     return registry.get(lane)
 
 
-def may_share_transactions(queue: Queue, handler: Handler | None, rows: Sequence[ClaimedMessage]) -> bool:
-    """Return True if the handler has `batch_commit`, or the messages belong to the catch-up of a declared perspective.
-
-    Such a perspective runs either alone or on separate data, so its batches do not wait for each other's locks.
-    """
-    if handler and handler.batch_commit:
-        return True
-    projection = registry.projection(queue.perspective) if queue.perspective else None
-    return projection is not None and projection.independent_streams is not None and rows[-1].position < 0
-
-
 def get_time_limit(handler: Handler | None) -> float:
     """Return a handler's time limit in seconds."""
     return handler.time_limit.total_seconds() if handler and handler.time_limit else conf().time_limit_seconds

@@ -102,7 +102,7 @@ class JobRunner:
         With `batch_commit`, further messages join the transaction, each in a savepoint, until one fails or the batch is
         full. Only first attempts share a transaction, so a message is rolled back for another's sake at most once.
         """
-        is_shared = self.job.claim.batch_commit and not first.row.attempts
+        is_shared = self.handler is not None and self.handler.batch_commit and not first.row.attempts
         successes: list[Result] = []
         failures: list[Result] = []
         committed = False
