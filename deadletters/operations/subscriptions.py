@@ -100,7 +100,7 @@ def describe_effects(missing: MissingSubscription) -> list[str]:
         ),
         _("It receives no more events, and its queue is emptied. The event store and its read model are kept."),
         letters,
-        _("If its code returns, it catches up or asks for a rebuild."),
+        _("If its code returns, it catches up, including the events of those letters, or asks for a rebuild."),
     ]
 
 

@@ -99,7 +99,7 @@ def _collect_perspectives(now: datetime) -> Iterator[Metric]:
 
     states = create_gauge("state", "1 for each state that applies to a perspective.", "state")
     lag = create_gauge("lag_events", "Events that are queued for a perspective.")
-    age = create_gauge("lag_seconds", "How long the oldest of those events has been queued.")
+    age = create_gauge("lag_seconds", "How long the oldest of those events has been queued, at least.")
     blocked = create_gauge("blocked_streams", "Streams that wait for a dead letter.")
     remaining = create_gauge("progress_remaining", "What remains of a catch-up or rebuild.", "unit")
     done = create_gauge("progress_done", "What a catch-up or rebuild has finished.", "unit")

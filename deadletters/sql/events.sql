@@ -14,6 +14,22 @@ CREATE TRIGGER deadletters_record_dead_event AFTER INSERT OR UPDATE OF occurrenc
           AND current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')  -- A fixture has these rows.
     EXECUTE FUNCTION deadletters_record_dead_event();
 
+-- A retirement forgets the dead events of its letters. One that is later reopened and given up is dead again, unless
+-- the perspective has returned and taken it up.
+CREATE FUNCTION deadletters_record_given_up_event() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO queues_dead_events (perspective_name, event_id)
+    SELECT NEW.perspective_name, e.event_id FROM wh_event_store e
+     CROSS JOIN LATERAL queues_list_events(NEW.perspective_name, e.event_type, e.position - 1, e.position, 1) facts
+     WHERE e.event_id = deadletters_get_event_id(NEW) AND NOT (facts.is_queued OR facts.is_passed)
+        ON CONFLICT DO NOTHING;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER deadletters_record_given_up_event AFTER UPDATE OF recovery_status ON wh_dead_letters FOR EACH ROW
+    WHEN (NEW.perspective_name IS NOT NULL AND NEW.source_table = 'wh_perspective_events'
+          AND NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} AND OLD.recovery_status <> NEW.recovery_status)
+    EXECUTE FUNCTION deadletters_record_given_up_event();
+
 -- Returns the ID of a letter's event, or NULL if another system has written the letter without a valid one.
 CREATE FUNCTION deadletters_get_event_id(p_letter wh_dead_letters) RETURNS uuid LANGUAGE sql IMMUTABLE AS $$
     SELECT substring(coalesce(p_letter.source_row ->> 'event_id', p_letter.envelope ->> 'event_id')

@@ -161,7 +161,7 @@ class Drain:
         self.journal_directory = journal_directory
         self.should_stop = should_stop
         self.lanes: dict[tuple[Queue, str], Lane] = {}
-        self.without_next_step: set[Queue] = set()
+        self.idle_catch_ups: set[Queue] = set()
         """The perspectives whose catch-up, if they have one, needs no step before the next full poll."""
         self.claims: set[Claim] = set()
         self.finished: deque[Job] = deque()
@@ -193,13 +193,13 @@ class Drain:
 
     def advance_catch_up(self, queue: Queue, *, full: bool) -> bool:
         """Take a step of a perspective's catch-up, if it has one. Return True if another step can follow at once."""
-        if not queue.perspective or (not full and queue in self.without_next_step):
+        if not queue.perspective or (not full and queue in self.idle_catch_ups):
             return False
         has_more = catch_up.advance(queue.perspective)
         if has_more:
-            self.without_next_step.discard(queue)
+            self.idle_catch_ups.discard(queue)
         else:
-            self.without_next_step.add(queue)
+            self.idle_catch_ups.add(queue)
         return has_more
 
     def claim(self, lane: Lane, *, limit: int, per_stream: int) -> list[Job]:

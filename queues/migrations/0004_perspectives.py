@@ -95,9 +95,9 @@ class Migration(migrations.Migration):
                     ),
                 ),
                 ("catch_up_total", models.BigIntegerField(null=True)),
-                ("reset_by", models.TextField(blank=True, default="")),
+                ("reset_build", models.TextField(blank=True, default="")),
                 ("rewind_total", models.BigIntegerField(default=0)),
-                ("rewound_by", models.TextField(blank=True, default="")),
+                ("rewind_build", models.TextField(blank=True, default="")),
                 ("rewind_expiry", models.DateTimeField(null=True)),
             ],
             options={

@@ -106,9 +106,9 @@ class Perspective(models.Model):
             have not been listed yet.
         is_new: It has not run since it was created or returned from retirement.
         catch_up_total: The number of events in the current catch-up, or None if there is none.
-        reset_by: If that catch-up is a rebuild, the build that has called `reset`.
+        reset_build: If that catch-up is a rebuild, the build that has called `reset`.
         rewind_total: The number of streams in the latest rebuild with `rewind`. See `PendingRebuild`.
-        rewound_by: The build that started that rebuild, unless some streams have failed.
+        rewind_build: The build that started that rebuild, unless some streams have failed.
         rewind_expiry: Renewed while the command is working on that rebuild.
     """
 
@@ -122,9 +122,9 @@ class Perspective(models.Model):
     is_new = models.BooleanField(default=False)
     rebuild_reason = models.TextField(choices=RebuildReason, blank=True, default="")
     catch_up_total = models.BigIntegerField(null=True)
-    reset_by = models.TextField(blank=True, default="")
+    reset_build = models.TextField(blank=True, default="")
     rewind_total = models.BigIntegerField(default=0)
-    rewound_by = models.TextField(blank=True, default="")
+    rewind_build = models.TextField(blank=True, default="")
     rewind_expiry = models.DateTimeField(null=True)
 
     class Meta:

@@ -53,8 +53,8 @@ def apply(projection: Projection, key: str, message: Message) -> Skipped | None:
         skipped = _apply_in_order(projection, key, message, cursor_version)
     if skipped in (None, ALREADY_APPLIED):
         dead_event.delete()
-    # The event has probably been fixed by new code. Without a matching build name, nothing shows otherwise.
-    if perspective.reset_by and not is_this_build(perspective.reset_by):
+    # A recovery usually follows a fix, which may also concern the events that the rebuild has already applied.
+    if perspective.reset_build and not is_this_build(perspective.reset_build):
         Perspective.objects.filter(key=key).update(rebuild_reason=RebuildReason.BUILD_CHANGED)
     return skipped
 

@@ -152,7 +152,7 @@ def _start_running(perspective: Perspective) -> None:
 def _follow_progress(perspective: Perspective) -> None:
     """Record the end of a catch-up, or that this build is about to continue the rebuild of another."""
     if perspective.catch_up_events.exists():
-        if perspective.reset_by not in ("", conf().generation):
+        if perspective.reset_build not in ("", conf().generation):
             perspective.rebuild_reason = RebuildReason.BUILD_CHANGED
     elif not perspective.catch_up_blocks.exists():
-        perspective.catch_up_total, perspective.reset_by = None, ""
+        perspective.catch_up_total, perspective.reset_build = None, ""

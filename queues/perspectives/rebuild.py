@@ -101,7 +101,7 @@ def reset(projection: Projection, key: str) -> None:
     is_queued_as_before = perspective.stage == Stage.RUNNING and perspective.is_sequential == projection.is_sequential
     perspective.is_sequential = projection.is_sequential
     perspective.start_position = get_start_position(projection, perspective)
-    perspective.rebuild_reason, perspective.reset_by, perspective.catch_up_total = "", conf().generation, None
+    perspective.rebuild_reason, perspective.reset_build, perspective.catch_up_total = "", conf().generation, None
     perspective.subscriptions.update(catch_up_after=perspective.start_position, check_after=None)
     catch_up.stop_running(perspective, Stage.PREPARING)
     if is_queued_as_before:  # No transaction can have missed a change, so a long query need not delay the rebuild.
@@ -137,7 +137,7 @@ def mark_all_pending(projection: Projection, key: str) -> None:
         """,
         {"key": key, "start": perspective.start_position},
     )
-    perspective.rebuild_reason, perspective.rewound_by = "", conf().generation
+    perspective.rebuild_reason, perspective.rewind_build = "", conf().generation
     perspective.rewind_total = perspective.pending_rebuilds.count()
     perspective.save()
 

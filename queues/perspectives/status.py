@@ -18,7 +18,7 @@ COUNT_CAP = 10_000
 PROGRESS_CAP = 1_000_000
 
 _COUNTS_SQL = """
-SELECT p.key, queued.lag, queued.oldest_queued_at,
+SELECT p.key, queued.lag, queued.oldest_queued_at, queued.has_stopped, queued.has_retries,
        (SELECT count(*) FROM (
                SELECT FROM wh_streams s WHERE s.queue = 'wh_perspective_events:' || p.key AND s.held_by IS NOT NULL
                 LIMIT %(cap)s + 1) s) AS blocked_streams,
@@ -31,8 +31,10 @@ SELECT p.key, queued.lag, queued.oldest_queued_at,
                SELECT FROM queues_pending_rebuilds r WHERE r.perspective_name = p.key
                 LIMIT %(progress_cap)s + 1) r) AS pending_streams
   FROM queues_perspectives p CROSS JOIN LATERAL (
-       SELECT count(*) AS lag, min(w.created_at) AS oldest_queued_at
-         FROM (SELECT w.created_at FROM wh_perspective_events w
+       SELECT count(*) AS lag, min(w.created_at) AS oldest_queued_at,
+              bool_or(w.scheduled_for >= queues_never()) AS has_stopped,
+              bool_or(w.attempts > w.releases AND w.scheduled_for < queues_never()) AS has_retries
+         FROM (SELECT w.created_at, w.scheduled_for, w.attempts, w.releases FROM wh_perspective_events w
                 WHERE w.perspective_name = p.key AND w.processed_at IS NULL
                 ORDER BY w.stream_id, w.position LIMIT %(cap)s + 1) w) queued
 """
@@ -51,10 +53,14 @@ class State(StrEnum):
     NEEDS_REBUILD = "needs_rebuild"
     REBUILD_STOPPED = "rebuild_stopped"
     """Streams remain to be rebuilt, and no command is working on them."""
+    EVENT_STOPPED = "event_stopped"
+    """An operator has stopped one of its events."""
     BLOCKED = "blocked"
     PAUSED = "paused"
     NO_WORKER = "no_worker"
     """It has work to do, and no live worker applies it."""
+    RETRYING = "retrying"
+    """An event has failed or asked for a delay, and waits for its next attempt."""
     AWAITING_TRANSACTIONS = "awaiting_transactions"
     """A catch-up waits for older database transactions to end."""
     REBUILDING = "rebuilding"
@@ -141,12 +147,14 @@ def get_statuses(*, now: datetime, missing: Sequence[MissingSubscription]) -> li
             State.MISSING_TYPE: missing_types,
             State.NEEDS_REBUILD: perspective.rebuild_reason,
             State.REBUILD_STOPPED: row.pending_streams and not is_rewinding,
+            State.EVENT_STOPPED: row.has_stopped,
             State.BLOCKED: row.blocked_streams,
             State.PAUSED: paused & {key, ""},
             State.NO_WORKER: (row.lag or is_catching_up) and not workers.get_event_types(perspective.names),
+            State.RETRYING: row.has_retries,
             State.AWAITING_TRANSACTIONS: perspective.awaited_transactions,
-            State.REBUILDING: is_rewinding or (is_catching_up and perspective.reset_by),
-            State.CATCHING_UP: is_catching_up and not perspective.reset_by,
+            State.REBUILDING: is_rewinding or (is_catching_up and perspective.reset_build),
+            State.CATCHING_UP: is_catching_up and not perspective.reset_build,
             State.DEAD_LETTERS: key in with_letters and not row.blocked_streams,
         }
         states = [State.RETIRED] if stage == Stage.RETIRED else [state for state in State if conditions.get(state)]

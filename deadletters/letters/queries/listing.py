@@ -37,10 +37,12 @@ from deadletters.models import (
     LetterSearchEntry,
     RecoveryStatus,
 )
-from deadletters.models.letters import EARLIEST_TIME, OWNER_PREFIX, TYPE_PREFIX
+from deadletters.models.letters import EARLIEST_TIME, OWN_STREAM_ID, OWNER_PREFIX, TYPE_PREFIX
 from deadletters.subjects.queries import get_subject_key
+from queues.core.sources import ALL_STREAMS
 from queues.models import Perspective
 
+SEQUENTIAL_SCAN_LIMIT = 1_000
 SORT_KEY = ("dead_lettered_at", "dead_letter_id")
 ORDER = ("-dead_lettered_at", "-dead_letter_id")
 COUNT_CAP = 10_000
@@ -299,6 +301,15 @@ def newer_than(cursor: Cursor | None) -> Q:
     return Q(dead_lettered_at__gte=cursor.at) & (Q(dead_lettered_at__gt=cursor.at) | Q(pk__gt=cursor.id))
 
 
+def _match_streams(stream_ids: Sequence[UUID]) -> Q:
+    """Match the letters of streams. Those of sequential perspectives have no index, so only the newest are examined."""
+    if not stream_ids:
+        return Q()
+    newest = DeadLetter.objects.filter(stream_id=ALL_STREAMS).newest_first()[:SEQUENTIAL_SCAN_LIMIT]
+    letter_ids = [pk for pk, stream_id in newest.values_list("pk", OWN_STREAM_ID) if stream_id in stream_ids]
+    return Q(stream_id__in=stream_ids) | Q(pk__in=letter_ids)
+
+
 def _apply_indexed_filters(
     filters: LetterFilter, now: datetime, *, include_recovered: bool = True
 ) -> Sequence[QuerySet[DeadLetter]]:
@@ -310,12 +321,11 @@ def _apply_indexed_filters(
         "source_table": filters.source_table,
         "failure_reason": filters.reason_number,  # Its index also serves a source's reason.
         "source_reason": SOURCE_REASONS.get(filters.reason),
-        "stream_id__in": filters.stream_ids or None,
         "error_fingerprint": filters.fingerprint or None,
         "dead_lettered_at__gte": since or EARLIEST_TIME,
         "dead_lettered_at__lt": until,
     }
-    letters: QuerySet[DeadLetter] = DeadLetter.objects.all()
+    letters: QuerySet[DeadLetter] = DeadLetter.objects.filter(_match_streams(filters.stream_ids))
     letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
     if not (filters.status or include_recovered):
         letters = letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])

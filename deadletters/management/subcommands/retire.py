@@ -28,7 +28,7 @@ def handle_retire(context: Context) -> int:
         raise UsageError("--type requires --perspective.")
     key, message_type = options.perspective or "", options.hook or options.type or ""
     authorize(context.user, permissions.TRIAGE, sources=subscriptions.get_affected_sources(key))
-    # A key comes first, because it is all that a perspective has left when another has taken over its names.
+    # Look up the key first. After a late declaration of a rename, the name can lead to another perspective.
     if perspective := Perspective.objects.exclude(stage=Stage.RETIRED).filter(key=key).first() or find_perspective(key):
         key = perspective.key
     for effect in subscriptions.describe_effects(subscriptions.get_missing(key, message_type)):

@@ -17,6 +17,7 @@ ATTENTION_STATES = (
     State.MISSING_TYPE,
     State.NEEDS_REBUILD,
     State.REBUILD_STOPPED,
+    State.EVENT_STOPPED,
 )
 """The states that last until a person acts, and that no dead letter reports."""
 

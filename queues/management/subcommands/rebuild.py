@@ -64,8 +64,8 @@ class Command(BaseCommand):
             stream_ids = {_resolve_stream(stream) for stream in self.options["stream"]}
             self._rebuild_streams(sorted(stream_ids), total=len(stream_ids))
         elif projection.reset:
-            is_unfinished = bool(perspective.reset_by) and perspective.catch_up_events.exists()
-            if not self._should_resume(perspective, perspective.reset_by, is_unfinished=is_unfinished):
+            is_unfinished = bool(perspective.reset_build) and perspective.catch_up_events.exists()
+            if not self._should_resume(perspective, perspective.reset_build, is_unfinished=is_unfinished):
                 rebuild.reset(projection, self.key)
             self._catch_up()
         elif perspective.catch_up_events.exists() and not projection.rewind and not perspective.rebuild_reason:
@@ -144,14 +144,14 @@ class Command(BaseCommand):
         is_unfinished = perspective.pending_rebuilds.exists()
         must_resume = is_unfinished and not self.projection.rewind  # Finished streams cannot be applied again.
         if not must_resume and not self._should_resume(
-            perspective, perspective.rewound_by, is_unfinished=is_unfinished
+            perspective, perspective.rewind_build, is_unfinished=is_unfinished
         ):
             rebuild.mark_all_pending(self.projection, self.key)
         try:
             self._rebuild_streams(rebuild.iter_pending(self.key), total=perspective.pending_rebuilds.count())
         except CommandError:
             # The fix for a failure can also concern finished streams, and need not come with a new build name.
-            Perspective.objects.filter(key=self.key).update(rewound_by="")
+            Perspective.objects.filter(key=self.key).update(rewind_build="")
             raise
         finally:
             rebuild.report_progress(self.key, is_running=False)

@@ -39,7 +39,7 @@ def test_pending_messages_of_all_queues_are_counted(sqs, connect):
     sqs.add_failures(2)
     connect(sqs, queues=[sqs.dead_letter_queue, other])
 
-    assert get_connector("source").count_pending() == 3
+    assert get_connector("source").count_pending(None) == 3
 
 
 @pytest.mark.slow

@@ -70,6 +70,8 @@ def update_revenue(event):
     revenue, _ = DailyRevenue.objects.get_or_create(day=event.payload["day"])
     revenue.cents += event.payload["cents"]
     revenue.save()
+    if event.payload["cents"] == 5000:  # The test can stop the slow sale here, between a write and its commit.
+        connection.cursor().execute("SELECT pg_advisory_xact_lock_shared(2)")
 
 if BUILD != "first":
     @projects("receipts", "shop.Sold", independent_streams=True)
@@ -100,7 +102,8 @@ SELECT queues_append_event(gen_random_uuid(), gen_random_uuid(), 'shop.Sold', '{
 """
 IS_STOPPED_SQL = """
 SELECT 1 FROM pg_stat_activity
- WHERE datname = current_database() AND wait_event = 'advisory' AND query = 'SELECT pg_advisory_xact_lock_shared(1)'
+ WHERE datname = current_database() AND wait_event = 'advisory'
+   AND query = 'SELECT pg_advisory_xact_lock_shared(' || %s::text || ')'
 """
 IS_BEHIND_SQL = """
 SELECT 1 FROM queues_perspectives p WHERE key = %s AND (
@@ -177,13 +180,13 @@ def test_read_models_stay_exact_through_deploys_crashes_and_rebuilds(host, shop)
         shop.assert_exact("totals", "revenue")
 
         # An added perspective waits for that sale.
-        gate.execute("SELECT pg_advisory_lock(1)")
+        gate.execute("SELECT pg_advisory_lock(1), pg_advisory_lock(2)")
         shop.deploy("added")
         assert shop.get_stage("receipts") == Stage.PREPARING
         slow_sale.commit()
 
-        # Both workers are killed in the middle of its catch-up.
-        eventually(lambda: host.query(IS_STOPPED_SQL), "the catch-up reaches the gate")
+        # Both workers are killed in the middle of its catch-up, and of adding that sale to the revenue.
+        eventually(lambda: all(host.query(IS_STOPPED_SQL, [lock]) for lock in (1, 2)), "both reach the gate")
         for worker in shop.workers:
             os.killpg(worker.pid, signal.SIGKILL)
         assert 0 < len(host.query("TABLE shop_receipt")) < 60

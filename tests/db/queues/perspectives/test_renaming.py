@@ -5,13 +5,14 @@ from functools import partial
 import pytest
 
 from deadletters.letters.services.transitions import recover
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, Disposition
 from queues import Terminal, append_event, handles, on_dead_letter, send
 from queues.checks import check_subscriptions
 from queues.models import PerspectiveEvent
 from queues.perspectives.status import State
 from queues.testing import drain
-from tests.support.read_models import REFUND, SALE, get_status, retire, sell
+from tests.support.read_models import REFUND, SALE, get_status, give_up, retire, sell
+from tests.support.triage import set_disposition
 
 
 def run_checks():
@@ -160,3 +161,20 @@ def test_hook_that_the_build_lacks_is_named(app):
     app.deploy()
 
     assert run_checks() == ["queues.W016"]
+
+
+def test_event_that_is_given_up_after_a_retirement_stays_given_up(app):
+    app.deploy(app.declare())
+    app.broken = {2}
+    sell(1, 2, 3)
+    drain()
+    app.deploy()
+    retire()
+    set_disposition(DeadLetter.objects.get().pk, Disposition.NONE)
+    give_up(DeadLetter.objects.get())
+
+    app.broken.clear()
+    app.deploy(app.declare())
+    drain()
+
+    assert app.read() == [1, 3]

@@ -5,6 +5,7 @@ from uuid import uuid4
 import psycopg
 import pytest
 from django.core.management import CommandError, call_command
+from django.urls import reverse
 
 from deadletters.letters.services.transitions import recover
 from deadletters.models import DeadLetter
@@ -16,6 +17,7 @@ from queues.core.sources import ALL_STREAMS, PERSPECTIVES, Queue
 from queues.models import PerspectiveEvent, RebuildReason
 from queues.perspectives import rebuild
 from queues.perspectives.status import State
+from queues.store import controls
 from queues.testing import drain
 from tests.support.claims import claim_messages
 from tests.support.locking import open_connection
@@ -217,3 +219,24 @@ def test_long_query_does_not_delay_a_rebuild(app):
         drain()
 
         assert app.read() == [1]
+
+
+def test_status_names_the_event_that_holds_up_the_others(db, project):
+    project(independent_streams=False)["raises"][1] = ValueError("not yet")
+    append_event("a", "test.Happened", 1)
+    drain()
+    assert get_status("totals").state == State.RETRYING
+
+    controls.stop(PERSPECTIVES, PerspectiveEvent.objects.get().pk)
+    assert get_status("totals").states == [State.EVENT_STOPPED]
+
+
+def test_letter_is_found_by_the_stream_of_its_event(app, admin_client):
+    app.deploy(app.declare())
+    app.broken = {1}
+    sell(1)
+    drain()
+
+    pages = [admin_client.get(reverse("deadletters:letter_list"), {"stream": name}) for name in ("order-1", "order-2")]
+
+    assert [str(DeadLetter.objects.get().pk) in page.text for page in pages] == [True, False]
