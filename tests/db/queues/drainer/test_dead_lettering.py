@@ -107,7 +107,7 @@ def test_unknown_type_is_dead_lettered_after_the_grace_period(inbox):
     letter = DeadLetter.objects.get()
     assert (letter.source_id, letter.cause, letter.attempts_when_dlq) == (message_id, Cause.NO_HANDLER, 0)
     assert "test.Removed" in letter.error_text
-    assert inbox.payloads == ["next"]
+    assert inbox.payloads == []  # The letter blocks its stream.
 
 
 def test_type_of_another_service_waits_until_that_service_has_been_gone_for_the_grace_period(inbox):
