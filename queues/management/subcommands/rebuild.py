@@ -14,7 +14,7 @@ from tqdm import tqdm
 from queues import heartbeat
 from queues.core.messages import stream_uuid
 from queues.core.registry import registry
-from queues.core.sources import PERSPECTIVES
+from queues.core.sources import PERSPECTIVES, Queue
 from queues.drainer import drain
 from queues.drainer.threads import close_threads
 from queues.masking.text import mask_text
@@ -22,6 +22,7 @@ from queues.models import Perspective, Stage, StoredEvent
 from queues.perspectives import catch_up, rebuild, subscribe
 from queues.perspectives.rebuild import RebuildError
 from queues.perspectives.subscriptions import find_perspective
+from queues.store import claims
 
 PATIENCE_SECONDS = 60
 """How long the command waits without any progress, before it leaves the rest to the workers."""
@@ -92,6 +93,8 @@ class Command(BaseCommand):
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             if catch_up.advance(self.key):
+                # A drainer does this after each step too. A backlog of arrivals would slow the polls of every queue.
+                claims.admit_streams(Queue(PERSPECTIVES, self.key))
                 deadline = time.monotonic() + PATIENCE_SECONDS
                 continue
             perspective = Perspective.objects.get(key=self.key)
