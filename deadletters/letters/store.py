@@ -10,6 +10,7 @@ from uuid import UUID
 
 from django.db.models import OuterRef
 from django.db.models.fields.json import KT
+from django.db.models.functions import Left
 from uuid_utils.compat import uuid7
 
 from deadletters.common.failures.reasons import SourceReason
@@ -151,8 +152,9 @@ class Store:
 
     def find_perspectives_with_letters(self) -> set[str]:
         """Return the keys of the perspectives that have a letter which is neither recovered nor given up."""
-        letters = DeadLetter.objects.filter(
+        letters = DeadLetter.objects.alias(indexed_name=Left("perspective_name", 200)).filter(
             source_table=PERSPECTIVES,
+            indexed_name=OuterRef("key"),
             perspective_name=OuterRef("key"),
             recovery_status__in=(RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD),
         )

@@ -1,11 +1,12 @@
 from django.db import migrations, models
+from django.db.models.functions import Left
 
 from queues.sql import RunPostgreSQL
 
 RECORD_DEAD_EVENTS = """
 INSERT INTO queues_dead_events (perspective_name, event_id)
 SELECT l.perspective_name, (l.source_row ->> 'event_id')::uuid FROM wh_dead_letters l
- WHERE l.source_table = 'wh_perspective_events' AND l.perspective_name IS NOT NULL AND l.recovery_status <> 3
+ WHERE l.source_table = 'wh_perspective_events' AND length(l.perspective_name) <= 200 AND l.recovery_status <> 3
    AND l.source_row ->> 'event_id' ~* '^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$'
    AND NOT EXISTS (
        SELECT FROM deadletters_occurrences o
@@ -41,8 +42,9 @@ class Migration(migrations.Migration):
         migrations.AddIndex(
             model_name="deadletter",
             index=models.Index(
+                Left("perspective_name", 200),
+                models.F("recovery_status"),
                 condition=models.Q(("perspective_name__isnull", False)),
-                fields=["perspective_name", "recovery_status"],
                 name="wh_dead_letters_perspective",
             ),
         ),

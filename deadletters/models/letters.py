@@ -215,10 +215,11 @@ class DeadLetter(models.Model):
             ),
         ]
         indexes = [
-            # For the state and the catch-ups of a perspective.
+            # For the state and the catch-ups of a perspective. Other systems can write names too long for an index.
             models.Index(
+                Left("perspective_name", 200),
+                "recovery_status",
                 name="wh_dead_letters_perspective",
-                fields=["perspective_name", "recovery_status"],
                 condition=Q(perspective_name__isnull=False),
             ),
             # For the letter list and its filters. The id breaks ties for keyset pagination.

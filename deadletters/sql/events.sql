@@ -1,4 +1,4 @@
--- The letters of perspectives.
+-- The letters of perspectives. A name of more than 200 characters comes from another system, and has no queue.
 
 -- Records that a perspective lacks the event of a letter. See queues.models.DeadEvent.
 CREATE FUNCTION deadletters_record_dead_event() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -9,7 +9,7 @@ BEGIN
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_record_dead_event AFTER INSERT OR UPDATE OF occurrence_count ON wh_dead_letters FOR EACH ROW
-    WHEN (NEW.perspective_name IS NOT NULL AND NEW.source_table = 'wh_perspective_events'
+    WHEN (length(NEW.perspective_name) <= 200 AND NEW.source_table = 'wh_perspective_events'
           AND NEW.recovery_status <> {{RecoveryStatus.RECOVERED}}
           AND current_setting('deadletters.counted', true) IS DISTINCT FROM 'on')  -- A fixture has these rows.
     EXECUTE FUNCTION deadletters_record_dead_event();
@@ -26,7 +26,7 @@ BEGIN
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_record_given_up_event AFTER UPDATE OF recovery_status ON wh_dead_letters FOR EACH ROW
-    WHEN (NEW.perspective_name IS NOT NULL AND NEW.source_table = 'wh_perspective_events'
+    WHEN (length(NEW.perspective_name) <= 200 AND NEW.source_table = 'wh_perspective_events'
           AND NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} AND OLD.recovery_status <> NEW.recovery_status)
     EXECUTE FUNCTION deadletters_record_given_up_event();
 
@@ -67,6 +67,7 @@ BEGIN
                  FROM wh_event_store e
                 WHERE e.event_id = deadletters_get_event_id(l) AND e.position <= p.end_position LIMIT 1) e
          WHERE l.source_table = 'wh_perspective_events' AND l.perspective_name = p_key
+           AND left(l.perspective_name, 200) = p_key  -- Matches the index.
            AND l.recovery_status <> {{RecoveryStatus.RECOVERED}} AND (l.source_row @> e.place) IS NOT TRUE
          LIMIT p_limit) m;
     IF v_ids IS NULL THEN
