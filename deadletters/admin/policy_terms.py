@@ -10,8 +10,9 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.labels import display_name, get_label
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, ExhaustedAction, RecoveryPolicy
-from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.decisions import decide
 from deadletters.policies.simulate import PolicyChange, exclude_masked_types, simulate
 from deadletters.recovery.progress import format_duration
 from queues.core.outcomes import Cause, FailureReason
@@ -27,11 +28,11 @@ _OBSTACLES = {
     Decision.HAS_WARNINGS: "a warning, such as an unknown outcome or a logged error, which a person must read first",
     Decision.LINKED_TASK: "a linked task that has no automatic policy",
     Decision.UNSUPPORTED: "no destination",
-    Decision.REFUSED: "a recovery that was refused",
+    Decision.IN_FLIGHT: "another delivery that may still do the work",
     Decision.GROUP_HELD: "a held group",
     Decision.MUTED: "a mute that has not ended",
     Decision.AWAITS_BUILD: "a mute or a fix that waits for a build",
-    Decision.EXHAUSTED: "no recoveries left and a manual release or reopening",
+    Decision.NO_RETRIES_LEFT: "no recoveries left and a manual release or reopening",
 }
 """Why an automatic policy leaves an open letter as it is."""
 
@@ -64,7 +65,7 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     simulation = simulate(change, seconds=COUNT_SECONDS)
     decisions = simulation.decisions
     obstacles = {text: decisions[key] for key, text in _OBSTACLES.items() if policy.is_automatic and decisions[key]}
-    exhausted = decisions[Decision.HELD] + decisions[Decision.GIVEN_UP] if policy.max_recoveries else 0
+    exhausted = decisions[Decision.EXHAUSTED] + decisions[Decision.GIVEN_UP] if policy.max_recoveries else 0
     ending = "holds" if policy.exhausted_action == ExhaustedAction.HOLD else "gives up"
 
     def count_open(count: int) -> str:
@@ -93,7 +94,13 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
             " type or reason, a masked name, or a more specific policy."
         )
     newest = new[ids[0]].decision if ids[0] in covered else None
-    if newest in (Decision.HAS_WARNINGS, Decision.LINKED_TASK, Decision.UNSUPPORTED, Decision.GROUP_HELD):
+    if newest in (
+        Decision.HAS_WARNINGS,
+        Decision.IN_FLIGHT,
+        Decision.LINKED_TASK,
+        Decision.UNSUPPORTED,
+        Decision.GROUP_HELD,
+    ):
         yield f"The group's next failure may not be recovered: its newest letter has {_OBSTACLES[newest]}."
     for other in before:
         if (other.source or other.message_type) and any(old[pk].policy_id == other.pk for pk in covered):

@@ -64,7 +64,7 @@ _RISK = Shape(
 RUN_PREVIEW = Shape(
     "RunPreview",
     risks=List(Nested(_RISK)),
-    unsendable=Nested(Shape("Unsendable", held=Integer(), changed=Integer()), null=True),
+    unsendable=Nested(Shape("Unsendable", held=Integer(), changed=Integer(), in_flight=Integer()), null=True),
     scan_limit=Integer(null=True, help_text="Set if only this many letters were checked."),
 )
 OUTCOME = Shape("Outcome", dead_letter_id=Id(), outcome=Text())

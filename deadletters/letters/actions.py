@@ -14,10 +14,8 @@ from deadletters.core import permissions
 from deadletters.core.labels import get_label
 from deadletters.core.rights import get_allowed_sources
 from deadletters.filters.letters import STATUSES
+from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, RECOVERING, REDELIVERED, Event, get_statuses
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
-
-OPEN, RECOVERING, HELD = RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD
-GIVEN_UP, REDELIVERED = RecoveryStatus.PERMANENTLY_FAILED, RecoveryStatus.REDELIVERED
 
 _STATUS_NAMES = {status: name for name, status in STATUSES.items()}
 
@@ -87,13 +85,13 @@ class Action:
 
 
 _TABLE = (
-    Action(name="recover", label=_("Recover"), permission=permissions.RECOVER, statuses=(OPEN, HELD)),
+    Action(name="recover", label=_("Recover"), permission=permissions.RECOVER, statuses=get_statuses(Event.SEND)),
     Action(
         name="retry_now",
         label=_("Retry now"),
         permission=permissions.RECOVER,
-        statuses=(OPEN, RECOVERING, HELD),
-        values={"operator_disposition": Disposition.RETRY_NOW, "recovery_status": OPEN},
+        statuses=(*get_statuses(Event.RELEASE), RECOVERING),
+        values={"operator_disposition": Disposition.RETRY_NOW, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Scheduled"),
         description=_("The scheduler recovers the letters, whatever their policy, unless they have warnings."),
         has_button=False,  # The dashboard has Recover.
@@ -102,7 +100,7 @@ _TABLE = (
         name="hold",
         label=_("Hold"),
         permission=permissions.TRIAGE,
-        statuses=(OPEN, RECOVERING, HELD),
+        statuses=get_statuses(Event.HOLD, Event.CANCEL),
         values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
         past_label=_("Held"),
         description=_("Held letters are not retried automatically until they are released."),
@@ -114,8 +112,8 @@ _TABLE = (
         name="release",
         label=_("Release"),
         permission=permissions.TRIAGE,
-        statuses=(OPEN, RECOVERING, HELD),
-        values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN},
+        statuses=(*get_statuses(Event.RELEASE), RECOVERING),
+        values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Released"),
         description=_("Released letters follow their recovery policy again."),
         undo="hold",
@@ -125,7 +123,7 @@ _TABLE = (
         name="give_up",
         label=_("Give up"),
         permission=permissions.TRIAGE,
-        statuses=(OPEN, RECOVERING, HELD, GIVEN_UP),  # An operator can confirm a policy's decision.
+        statuses=get_statuses(Event.GIVE_UP, Event.CANCEL),  # An operator can confirm a policy's decision.
         values={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED, "recovery_status": GIVEN_UP},
         past_label=_("Gave up"),
         description=_("The letters are closed, and streams that they block continue without them."),

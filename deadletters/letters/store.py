@@ -20,6 +20,7 @@ from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.core import wakeups
 from deadletters.core.timeouts import statement_timeout
+from deadletters.core.transitions import withdraw_cancelled
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.payloads.secrets import load_letter_secrets, load_message_secrets
@@ -89,8 +90,11 @@ class Store:
         return letter_ids
 
     def settle(self, attempts: Sequence[RecoveryAttempt]) -> None:
-        """Record successful, skipped, delayed and unconfirmed attempts. A delayed letter stays in recovery."""
-        published = [each for each in attempts if each.source == OUTBOX and each.outcome is not OutcomeKind.DELAYED]
+        """Record attempts. A letter whose message is back in its queue stays in recovery, unless that is cancelled."""
+        may_have_left = (OutcomeKind.SUCCESS, OutcomeKind.UNCONFIRMED)
+        if returned := [each.dead_letter_id for each in attempts if each.outcome not in may_have_left]:
+            withdraw_cancelled(returned)
+        published = [each for each in attempts if each.source == OUTBOX and each.outcome in may_have_left]
         forwarded = _find_forwarded([attempt.dead_letter_id for attempt in published])
         redeliveries = [
             {

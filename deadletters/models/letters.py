@@ -1,7 +1,7 @@
 """Dead letters, their occurrences, payload versions and recovery tokens."""
 
 from functools import cached_property
-from typing import Self
+from typing import Any, Self
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
@@ -117,6 +117,11 @@ class DeadLetter(models.Model):
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
+        last_event: The `lifecycle.Event` of the latest transition, or None if there has been none.
+        hold_reason: One of `lifecycle.HOLD_REASONS`. A hold by an operator or a group is a disposition instead. A
+            recovering letter keeps its reason, in case the recovery is withdrawn.
+        warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
+        reopened_at: When a person last reopened the letter although its work seemed to be done.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -172,6 +177,10 @@ class DeadLetter(models.Model):
     redelivered_at = models.DateTimeField(null=True, editable=False)
     source_reason = models.TextField(null=True, editable=False)
     duplicate_of = models.UUIDField(null=True, editable=False)
+    last_event = models.TextField(null=True, editable=False)
+    hold_reason = models.TextField(null=True, editable=False)
+    warnings = models.JSONField(null=True, editable=False)
+    reopened_at = models.DateTimeField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 
@@ -345,6 +354,11 @@ class DeadLetter(models.Model):
     def get_absolute_url(self) -> str:
         return reverse("deadletters:letter_detail", args=[self.pk])
 
+    def refresh_from_db(self, *args: Any, **kwargs: Any) -> None:
+        super().refresh_from_db(*args, **kwargs)
+        if not kwargs.get("fields"):  # Otherwise Django is loading a deferred field.
+            vars(self).pop("refused_token", None)
+
     @cached_property
     def own_stream_id(self) -> UUID | None:
         """The stream to which the message was sent. It differs from `stream_id` only for a sequential perspective."""
@@ -369,16 +383,22 @@ class DeadLetter(models.Model):
             return False
         return self.destination is not None or self.origin.get("unrecoverable_reason") in (None, *ROUTABLE_REASONS)
 
+    @cached_property
+    def refused_token(self) -> "RecoveryToken | None":
+        """The token of the last recovery, if that could not be sent or run."""
+        if self.origin is None or not self.recoveries_total:
+            return None
+        return next(iter(RecoveryToken.objects.raw("SELECT * FROM deadletters_get_refusal(%s)", [self.pk])), None)
+
     @property
     def refusal(self) -> str:
         """Why the last recovery could not be sent or run, or an empty string. Not masked."""
-        return str(self.origin["refusal"]["text"]) if self.origin and self.refusal_code else ""
+        return (self.refused_token and self.refused_token.refusal_text) or ""
 
     @property
     def refusal_code(self) -> str:
         """The consumer's code for `refusal`, or the `Cause` for which sending ended."""
-        is_delivered = self.recovery_status in (RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED)
-        return "" if is_delivered else str((self.origin or {}).get("refusal", {}).get("code", ""))
+        return (self.refused_token and self.refused_token.refusal_code) or ""
 
     @property
     def worker_name(self) -> str:
@@ -400,7 +420,7 @@ class DeadLetter(models.Model):
 
     def get_warnings(self) -> list[str]:
         """Query the sentences that an operator must read before recovering the letter. Not masked."""
-        return fetch_value("SELECT deadletters_get_warnings(%s)", [self.pk]) or []
+        return fetch_value("SELECT array_agg(text) FROM deadletters_get_warnings(%s)", [self.pk]) or []
 
 
 class DeadLetterPayload(models.Model):
@@ -442,6 +462,7 @@ class RecoveryOutcome(models.TextChoices):
     TIMED_OUT = "timed_out", gettext_lazy("Timed out")
     SKIPPED = "skipped", gettext_lazy("Skipped")
     REFUSED = "refused", gettext_lazy("Not completed")
+    WITHDRAWN = "withdrawn", gettext_lazy("Withdrawn")
 
 
 class Occurrence(models.Model):
@@ -450,6 +471,7 @@ class Occurrence(models.Model):
     A letter shows only its latest failure. Occurrences, numbered from 1, preserve the history.
 
     Attributes:
+        is_recovery_counted: The recovery has used one of those that the letter's policy allows.
         import_key: For an imported failure, the hash by which a repeated import recognises it.
         replaced_fingerprint: That of a broker's error which a worker's has replaced. Its group's legal holds apply.
     """
@@ -475,6 +497,7 @@ class Occurrence(models.Model):
     recovery_item_id = models.UUIDField(null=True)
     recovery_sent_at = models.DateTimeField(null=True)
     recovery_actor = models.TextField(null=True)
+    is_recovery_counted = models.BooleanField(db_default=False, editable=False)
     outcome = models.TextField(choices=RecoveryOutcome, null=True)
     skip_reason = models.TextField(null=True)
     recovery_ended_at = models.DateTimeField(null=True)
@@ -521,6 +544,8 @@ class RecoveryToken(models.Model):
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
         confirmed_at: When a receipt arrived.
         succeeded_at: When the message last succeeded, if its receipt said so.
+        refusal_code, refusal_text: Why the message was not sent or not run: a `Cause`, or the consumer's own code.
+        refused_at: When a consumer's refusal arrived.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -539,6 +564,9 @@ class RecoveryToken(models.Model):
     copy_failed_at = models.DateTimeField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
+    refusal_code = models.TextField(null=True)
+    refusal_text = models.TextField(null=True)
+    refused_at = models.DateTimeField(null=True)
 
     class Meta:
         db_table = "deadletters_recovery_tokens"

@@ -38,6 +38,7 @@ class ItemReason(models.TextChoices):
     """Why an item was not recovered. Most codes come from `sql/rejections.sql` and `sql/recover.sql`."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
+    WITHDRAWN = "withdrawn", _("taken back from its queue by Give up, Hold or Stop")
     HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")
     WAITS_AGAIN = "waits_again", _("left to the next run, because it joined this one late")
     KEPT_FAILING = "kept_failing", _("set aside, because it kept failing while other letters succeeded")
@@ -51,6 +52,7 @@ class ItemReason(models.TextChoices):
     MUTED = "muted", _("muted")
     LINKED_TASK = "linked_task", _("one of its linked tasks has no automatic policy")
     MANUAL_POLICY = "manual_policy", _("its policy is no longer automatic")
+    IN_FLIGHT = "in_flight", _("another delivery may still do the work")
     HAS_WARNINGS = "has_warnings", _("it has a warning that nobody has acknowledged")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")
     LOCKED = "locked", _("locked by another transaction")

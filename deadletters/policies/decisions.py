@@ -3,44 +3,22 @@
 import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from enum import StrEnum
 from typing import NamedTuple
 from uuid import UUID
 
 from django.forms.models import model_to_dict
 
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, RecoveryPolicy
 from queues.db import fetch_all, uuid_array
 from queues.store.controls import database_now
-
-
-class Decision(StrEnum):
-    """What happens to a letter next, and why."""
-
-    DUE = "due"  # Its policy recovers it now.
-    REQUESTED = "requested"  # An operator asked for a retry.
-    SCHEDULED = "scheduled"
-    MUTED = "muted"
-    AWAITS_BUILD = "awaits_build"
-    AWAITS_GROUP = "awaits_group"  # Its final group is not known yet.
-    AWAITS_HANDLER = "awaits_handler"  # See `recovery.missing_handlers`.
-    IN_RUN = "in_run"  # A run that waits for its canary has sent it, and may do so again.
-    HELD = "held"
-    GROUP_HELD = "group_held"
-    GIVEN_UP = "given_up"
-    MANUAL = "manual"  # It has no automatic policy.
-    HAS_WARNINGS = "has_warnings"  # An operator must read them first.
-    LINKED_TASK = "linked_task"  # It can start a task that has no automatic policy.
-    EXHAUSTED = "exhausted"  # It has no recoveries left, but an operator has opened it.
-    REFUSED = "refused"  # Its last recovery could not be sent or run.
-    UNSUPPORTED = "unsupported"  # Its message cannot be sent.
-    INACTIVE = "inactive"  # It is being recovered, or is already closed.
 
 
 class LetterDecision(NamedTuple):
     """The decision for one letter.
 
     Attributes:
+        waits_until: When the wait ends by itself, if that is known.
         next_recovery_at: When the scheduler checks the letter next, or None if it does not.
         policy_id: The policy that applies, even if it is manual, or None.
         max_recoveries: The limit of the letter's policy, or None if it has no automatic policy.
@@ -48,6 +26,7 @@ class LetterDecision(NamedTuple):
     """
 
     decision: Decision
+    waits_until: datetime | None
     next_recovery_at: datetime | None
     policy_id: int | None
     max_recoveries: int | None
@@ -67,13 +46,14 @@ def decide(
     """
     policies_json = None if policies is None else json.dumps([model_to_dict(policy) for policy in policies])
     rows = fetch_all(
-        "SELECT dead_letter_id, decision, next_recovery_at, policy_id, max_recoveries, is_exhausted"
+        "SELECT dead_letter_id, decision, waits_until, next_recovery_at, policy_id, max_recoveries, is_exhausted"
         " FROM deadletters_decide(%s::uuid[], %s, %s, %s)",
         [uuid_array(ids), now, reschedule, policies_json],
     )
     return {
         row.dead_letter_id: LetterDecision(
             decision=Decision(row.decision),
+            waits_until=row.waits_until,
             next_recovery_at=row.next_recovery_at,
             policy_id=row.policy_id,
             max_recoveries=row.max_recoveries,

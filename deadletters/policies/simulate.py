@@ -11,9 +11,10 @@ from uuid import UUID
 from django.forms.models import model_to_dict
 
 from deadletters.display.sections import load_section
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, RecoveryPolicy
 from deadletters.policies import apply, queries
-from deadletters.policies.decisions import Decision, LetterDecision, decide
+from deadletters.policies.decisions import LetterDecision, decide
 from deadletters.policies.queries import PolicyScope, ScanCursor
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
@@ -47,7 +48,8 @@ _EFFECT_BY_DECISION = {
     Decision.HELD: Effect.HELD,
     Decision.MANUAL: Effect.MANUAL,
     Decision.LINKED_TASK: Effect.MANUAL,
-    Decision.EXHAUSTED: Effect.MANUAL,
+    Decision.EXHAUSTED: Effect.HELD,
+    Decision.NO_RETRIES_LEFT: Effect.MANUAL,
 }
 """The other decisions that a policy change can lead to all mean that the letter waits."""
 

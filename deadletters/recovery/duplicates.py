@@ -7,12 +7,11 @@ whatever else becomes of the newest or of the run. The caller of each function h
 from collections import defaultdict
 from uuid import UUID
 
-from django.db.models import F
-
 from deadletters.audit import log
 from deadletters.core.timeouts import statement_timeout
-from deadletters.letters.actions import ACTIONS
-from deadletters.models import DeadLetter, RecoveryRun, RecoveryStatus
+from deadletters.core.transitions import apply_event
+from deadletters.lifecycle import Event
+from deadletters.models import DeadLetter, Disposition, RecoveryRun
 from deadletters.models.run_reasons import ItemReason
 from deadletters.payloads.letters import PARAMETERS
 from deadletters.recovery import store
@@ -55,9 +54,9 @@ SELECT item_id, dead_letter_id, newest::uuid
 _DECIDE_SQL = f"""
 UPDATE deadletters_recovery_items i
    SET reason = coalesce((
-       SELECT CASE WHEN l.recovery_status = {RecoveryStatus.HELD} OR r.rejection = 'held' THEN 'held'
+       SELECT CASE WHEN r.rejection = 'held' THEN 'held'
                    WHEN r.rejection IS NOT NULL THEN 'changed' ELSE 'duplicate_closed' END
-         FROM wh_dead_letters l, {_REJECTION_SQL} WHERE l.dead_letter_id = i.dead_letter_id), 'gone')
+         FROM {_REJECTION_SQL}), 'gone')
  WHERE i.item_id = ANY (%(items)s)
 RETURNING i.dead_letter_id, i.reason
 """  # noqa: S608 - built from constants
@@ -99,9 +98,9 @@ def close_older(run: RecoveryRun) -> int | None:
             newest_id = newest_ids[letter_id]
             closed[newest_id].append(letter_id)
             entries.append({"dead_letter_id": letter_id, "after": {"duplicate_of": str(newest_id)}})
-    values = {**ACTIONS["give_up"].values, "next_recovery_at": None, "row_version": F("row_version") + 1}
     for newest_id, letter_ids in closed.items():
-        DeadLetter.objects.filter(pk__in=letter_ids).update(**values, duplicate_of=newest_id)
+        given_up = DeadLetter.objects.filter(pk__in=apply_event(letter_ids, Event.GIVE_UP))
+        given_up.update(operator_disposition=Disposition.MARK_PERMANENTLY_FAILED, duplicate_of=newest_id)
     log.record_many(entries, actor=log.Actor(name=run.actor, id=run.actor_id), action="close_duplicate")
     return len(rows)
 

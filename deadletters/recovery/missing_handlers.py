@@ -14,8 +14,6 @@ from queues.conf import conf
 from queues.db import fetch_all
 from queues.store.controls import database_now
 
-MAX_RECOVERIES = 3
-"""Automatic recoveries per letter and build. Bounds the loop if a worker keeps appearing and disappearing."""
 BATCH_ROWS = 1_000
 QUERY_TIMEOUT_SECONDS = 30
 
@@ -27,8 +25,8 @@ def start_recovery() -> UUID | None:
         return None
     worker_timeout = timedelta(seconds=conf().instance_timeout_seconds)
     with statement_timeout(QUERY_TIMEOUT_SECONDS):
-        params = [worker_timeout, MAX_RECOVERIES, BATCH_ROWS]
-        ids = [letter_id for (letter_id,) in fetch_all("SELECT deadletters_lock_newly_handled(%s, %s, %s)", params)]
+        params = [worker_timeout, BATCH_ROWS]
+        ids = [letter_id for (letter_id,) in fetch_all("SELECT deadletters_lock_newly_handled(%s, %s)", params)]
     now = database_now()
     ids = scheduler.postpone_letters_in_runs(ids, now)
     return scheduler.start_run(ids, now, reason="A handler became available") if ids else None

@@ -46,7 +46,7 @@ class Plan:
         deadline_seconds: Time after which a sent item without an outcome times out.
         wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.probes`.
         duplicates: A value of `Duplicates`.
-        include_held: Also send letters that an operator has put on hold, or whose recovery logged an error.
+        include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
             holding it as a failure. Does not apply to tasks in `fail_on_logged_error`, or to `report_failure()`.

@@ -18,8 +18,9 @@ from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_W
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
+from deadletters.core.transitions import apply_event, lock_calls
 from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.letters.services.transitions import lock_calls
+from deadletters.lifecycle import Decision, Event
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -214,11 +215,7 @@ def _has_expired_item(condition: Q, wait_seconds: float) -> Exists:
 
 
 def _hold(letters: DeadLetterQuerySet) -> set[UUID]:
-    letter_ids = set(letters.locked().values_list("pk", flat=True))
-    DeadLetter.objects.filter(pk__in=letter_ids).update(
-        recovery_status=RecoveryStatus.HELD, next_recovery_at=None, row_version=F("row_version") + 1
-    )
-    return letter_ids
+    return set(apply_event(letters.locked().values_list("pk", flat=True), Event.HOLD, Decision.EXHAUSTED))
 
 
 def _find_probes(run: RecoveryRun, limit: int, *, near: int | None, prefer: str = "") -> list[UUID]:

@@ -23,6 +23,7 @@ from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.groups import refingerprint
 from deadletters.letters.queries.sources import get_filter_value
+from deadletters.lifecycle import Decision
 from deadletters.models import (
     DeadLetter,
     GroupFingerprint,
@@ -34,7 +35,7 @@ from deadletters.models import (
     RunState,
 )
 from deadletters.models.run_reasons import ItemReason
-from deadletters.policies.decisions import Decision, apply_policies, decide
+from deadletters.policies.decisions import apply_policies, decide
 from deadletters.recovery import probes, services, snapshot
 from deadletters.recovery.plan import Plan
 from queues.db import fetch_all, fetch_value

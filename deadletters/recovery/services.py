@@ -192,7 +192,7 @@ def start(
         details["letters_with_warnings"] = run.warned_count
     if not preview.is_truncated(run_id):
         unsendable = preview.count_unsendable(run_id)
-        to_skip = unsendable.changed + (0 if plan.include_held else unsendable.held)
+        to_skip = unsendable.changed + unsendable.in_flight + (0 if plan.include_held else unsendable.held)
         if to_skip:
             details["to_skip"] = to_skip
     _audit_and_wake(actor, run, "run_start", details, reason)

@@ -78,10 +78,11 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
 _WARNED_ITEMS_SQL = """
     SELECT i.item_id, w.warnings
       FROM deadletters_recovery_items i
-     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
-     CROSS JOIN LATERAL deadletters_get_warnings(l.dead_letter_id) AS w(warnings)
+     CROSS JOIN LATERAL (
+           SELECT * FROM wh_dead_letters d
+            WHERE d.dead_letter_id = i.dead_letter_id AND deadletters_may_have_warnings(d) LIMIT 1) l
+     CROSS JOIN LATERAL (SELECT array_agg(text) FROM deadletters_get_warnings(l.dead_letter_id)) AS w(warnings)
      WHERE i.run_id = %(run)s AND i.state = 'waiting'
-       AND (l.origin ? 'warnings' OR l.recoveries_total > 0 OR l.source_reason = 'task_interrupted')
        AND cardinality(w.warnings) > 0
 """
 

@@ -9,8 +9,8 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
 from deadletters.connectors import destinations
+from deadletters.core.transitions import lock_calls
 from deadletters.core.wakeups import wake_dispatcher_after
-from deadletters.letters.services.transitions import lock_calls
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, StopReason
@@ -46,7 +46,7 @@ SELECT i.call_id FROM deadletters_recovery_items i
    AND (i.state = 'timed_out' OR i.reason = 'refused' AND EXISTS (
         SELECT FROM deadletters_recovery_tokens t
          WHERE t.dead_letter_id = i.dead_letter_id AND t.item_id = i.item_id
-           AND t.sent_at IS NOT NULL AND t.failed_at IS NULL OFFSET 0))
+           AND deadletters_awaits_outcome(t) OFFSET 0))
 """
 
 # The unknown outcome of any other recovery blocks its call for an hour.
@@ -55,10 +55,10 @@ SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l 
          WHERE l.dead_letter_id = o.dead_letter_id
            AND (l.recovery_status IN ({RecoveryStatus.PENDING}, {RecoveryStatus.HELD})) IS TRUE)
   FROM deadletters_occurrences o
- WHERE o.recovery_ended_at > now() - interval '1 hour' AND o.outcome IN ('timed_out', 'refused')
+ WHERE o.recovery_ended_at > now() - interval '1 hour' AND o.outcome IN ('timed_out', 'refused', 'withdrawn')
    AND EXISTS (SELECT FROM deadletters_recovery_tokens t
                 WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
-                  AND t.sent_at IS NOT NULL AND t.failed_at IS NULL AND t.confirmed_at IS NULL OFFSET 0)
+                  AND deadletters_awaits_outcome(t) OFFSET 0)
    -- An operator who has since included the letter in this run has acknowledged its warning.
    AND NOT EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
                     WHERE i.dead_letter_id = o.dead_letter_id AND i.run_id = %s AND r.kind = 'manual'

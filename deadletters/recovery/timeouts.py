@@ -7,29 +7,29 @@ from django.db import transaction
 
 from deadletters.connectors.remote import claims
 from deadletters.core import wakeups
+from deadletters.lifecycle import OUTCOME_TIMEOUT
 from queues.db import fetch_value
 
 LOST_AFTER = timedelta(minutes=5)
 """How long a recovering letter may have no queued message. An external writer may not have committed yet."""
-UNCLAIMED_AFTER = timedelta(hours=1)
-"""How long a recovered message may wait for a drainer or a receipt. A run has its own timeout, which comes first."""
 
 BATCH_ROWS = 1_000
 MAX_BATCHES = 100
 
 _SWEEPS = (
+    "SELECT deadletters_sweep_cancelled(%(limit)s)",
     # The dispatcher does this for running runs, but not for paused or stopped ones.
     "SELECT deadletters_withdraw_blocked_items(%(limit)s)",
-    "SELECT deadletters_time_out_receipts(%(limit)s, %(unclaimed_after)s)",
+    "SELECT deadletters_time_out_receipts(%(limit)s, %(timeout)s)",
     "SELECT deadletters_end_overdue_items(%(limit)s)",
-    "SELECT deadletters_time_out_unclaimed(%(limit)s, %(unclaimed_after)s)",
+    "SELECT deadletters_time_out_unclaimed(%(limit)s, %(timeout)s)",
     "SELECT deadletters_hold_lost_letters(%(limit)s, %(lost_after)s)",
 )
 
 
 def sweep() -> int:
-    """End blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
-    params: dict[str, Any] = {"limit": BATCH_ROWS, "unclaimed_after": UNCLAIMED_AFTER, "lost_after": LOST_AFTER}
+    """End cancelled, blocked, overdue, unclaimed, abandoned and lost recoveries, and return their number."""
+    params: dict[str, Any] = {"limit": BATCH_ROWS, "timeout": OUTCOME_TIMEOUT, "lost_after": LOST_AFTER}
     total = 0
     for _ in range(MAX_BATCHES):
         with transaction.atomic():

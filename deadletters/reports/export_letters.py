@@ -12,7 +12,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.utils import translation
+from django.utils import timezone, translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
@@ -21,8 +21,10 @@ from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, r
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
 from deadletters.letters.tasks import describe_task
+from deadletters.lifecycle import HELD, HOLD_REASONS, Decision
 from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
+from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, stream_export
 from deadletters.reports.shapes import (
@@ -109,11 +111,26 @@ LETTER_ROW = Shape(
     more_subjects=Integer(lambda letter: letter.subject_count - len(letter.first_subjects)),
     has_exact_bytes=Boolean(),
     source_reason=Text(null=True, help_text="The reason in the terms of Celery, RabbitMQ or SQS."),
+    hold_reason=Choice(
+        HOLD_REASONS,
+        lambda letter: letter.hold_reason if letter.recovery_status == HELD else None,
+        null=True,
+        help_text="Why the letter is held, apart from a hold by an operator or its group.",
+    ),
+)
+LETTER_WAIT = Shape(
+    "LetterWait",
+    code=Choice([decision for decision in Decision if decision.reason], "decision"),
+    reason=Text(lambda wait: str(wait.decision.reason)),
+    way_out=Text(lambda wait: str(wait.decision.way_out), help_text="What ends the wait."),
+    until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
 )
 LETTER = Shape(
     "Letter",
     **_BASE_LETTER.fields,
     source_reason=LETTER_ROW.fields["source_reason"],
+    hold_reason=LETTER_ROW.fields["hold_reason"],
+    wait=Nested(LETTER_WAIT, lambda letter: get_wait(letter, now=timezone.now()), null=True),
     fingerprint_version=Integer("error_fingerprint_version", null=True),
     original_message_id=Id("original_id", null=True),
     sent_at=Time(null=True, help_text="When an inbox message or an event was stored."),

@@ -3,9 +3,13 @@
 See `queues.sql` for how the files are rendered.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from enum import Enum
 from pathlib import Path
 
+from psycopg.sql import Literal
+
+from deadletters import lifecycle
 from deadletters.models import Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.subjects import RULE_POSITION
@@ -18,6 +22,8 @@ SQL_DIR = Path(__file__).parent
 # In dependency order: PostgreSQL checks the body of a `LANGUAGE sql` function when it is created.
 FILES = [
     "letters.sql",
+    "lifecycle.sql",
+    "warnings.sql",
     "fingerprints.sql",
     "builds.sql",
     "samples.sql",
@@ -34,6 +40,7 @@ FILES = [
     "emit.sql",
     "rejections.sql",
     "recover.sql",
+    "withdraw.sql",
     "triage.sql",
     "events.sql",
     "edits.sql",
@@ -46,12 +53,34 @@ FILES = [
     "timeouts.sql",
     "probes.sql",
 ]
+
+
+def _render_values(values: Iterable[object]) -> str:
+    return ", ".join(Literal(value.value if isinstance(value, Enum) else value).as_string() for value in values)
+
+
+def _render_rows(rows: Iterable[Iterable[object]]) -> str:
+    return ",\n           ".join(f"({_render_values(row)})" for row in rows)
+
+
 CONSTANTS = {
     **QUEUE_CONSTANTS,
     **name_constants(RecoveryStatus, Disposition),
     "erased": ERASED,
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
+    "transitions": _render_rows(
+        (row.event, status, row.to_status) for row in lifecycle.TRANSITIONS for status in row.from_statuses
+    ),
+    "status_names": f"ARRAY[{_render_values(RecoveryStatus.names)}]",
+    "hold_reasons": f"ARRAY[{_render_values(lifecycle.HOLD_REASONS)}]",
+    "needs_build_refusals": _render_values(lifecycle.NEEDS_BUILD_REFUSALS),
+    "warning_rules": _render_rows(
+        (code, rule.warning_class, rule.after_timeout, rule.with_receipts)
+        for code, rule in lifecycle.WARNING_RULES.items()
+    ),
+    "outcome_timeout": f"interval '{lifecycle.OUTCOME_TIMEOUT.total_seconds():g} seconds'",
+    "max_handler_recoveries": str(lifecycle.MAX_HANDLER_RECOVERIES),
 }
 
 _WORK_COLUMNS = [

@@ -26,7 +26,7 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
            SELECT g.state = 'fixed' AND (l.source_table = ANY (g.fixed_sources)) IS NOT FALSE AS applies) fix
      WHERE g.group_id = p_group AND fix.applies = (g.state = 'fixed' AND g.fixed_in_generation = p_build)
        AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-       AND (SELECT r.restriction FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
+       AND (SELECT nullif(r.restriction, 'exhausted') FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
        AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND NOT EXISTS (SELECT FROM deadletters_occurrences e
                         WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)

@@ -60,34 +60,6 @@ BEGIN
      WHERE l.origin IS NOT NULL;
 END $$;
 
--- Takes back the queued recoveries of letters that have failed for another reason, unless a drainer may have sent them.
---
--- Locks: streams, messages, then occurrences and items. The caller has locked the letters.
-CREATE FUNCTION deadletters_withdraw_unsent(p_letters uuid[], p_now timestamptz) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    v_unsent uuid[];
-BEGIN
-    SELECT array_agg(w.dead_letter_id) INTO v_unsent
-      FROM wh_outbox w, deadletters_get_token(w.dead_letter_id, w.cycle) t
-     WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND w.lease_token IS NULL AND NOT w.suspect
-       AND (starts_with(w.destination, '{{remote_prefix}}') AND w.attempts > 0) IS NOT TRUE  -- A lost worker had claimed it.
-       AND num_nonnulls(t.sent_at, t.failed_at, t.confirmed_at) = 0
-       AND NOT EXISTS (SELECT FROM wh_streams s
-                        WHERE s.queue = 'wh_outbox' AND s.stream_id = w.stream_id AND s.lease_token IS NOT NULL);
-    IF v_unsent IS NULL THEN
-        RETURN;
-    END IF;
-    v_unsent := deadletters_withdraw_wh_outbox(v_unsent, p_now);
-    UPDATE deadletters_occurrences o SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL
-     WHERE o.id = ANY (deadletters_latest_occurrences(v_unsent))
-       AND NOT EXISTS (SELECT FROM deadletters_recovery_tokens t
-                        WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
-                          AND coalesce(t.sent_at, t.failed_at) IS NOT NULL);
-    UPDATE deadletters_recovery_items
-       SET state = 'skipped', reason = 'changed', sent_at = NULL, delayed_until = NULL, ended_at = p_now
-     WHERE dead_letter_id = ANY (v_unsent) AND state = 'sent';
-END $$;
-
 -- Ends items whose task has just logged an error and returned as redelivered, if their run accepts logged errors.
 -- Their letters are closed in the same way. They keep the error and the warning, and can be reopened.
 --
@@ -107,9 +79,10 @@ BEGIN
     SELECT array_agg(item_id), array_agg(dead_letter_id) INTO v_items, v_letters FROM accepted;
     UPDATE deadletters_occurrences o SET outcome = 'redelivered'
      WHERE o.dead_letter_id = ANY (v_letters) AND o.recovery_item_id = ANY (v_items) AND o.recovery_ended_at = p_now;
-    UPDATE wh_dead_letters l SET recovery_status = {{RecoveryStatus.REDELIVERED}}, redelivered_at = p_now
-     WHERE l.dead_letter_id = ANY (v_letters)
-       AND (l.current_item_id = ANY (v_items) AND l.recovery_status = {{RecoveryStatus.HELD}}) IS TRUE;
+    PERFORM deadletters_apply_event(ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.dead_letter_id = ANY (v_letters) AND l.current_item_id = ANY (v_items) AND l.hold_reason IS NOT NULL
+    ), 'redeliver', p_now);
 END $$;
 
 -- Creates and reopens the letters of imported messages.
@@ -153,11 +126,12 @@ BEGIN
                keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
                event_data text, decoded text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
-               generation text, fingerprint text, fingerprint_version smallint, source_reason text), unnest(p_bodies)) AS m(
+               generation text, fingerprint text, fingerprint_version smallint, source_reason text,
+               ends_recovery boolean), unnest(p_bodies)) AS m(
                dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, error_line, message_type,
                destination, stream_id, event_data, decoded, metadata, origin, item_id, recovered_number, failure_reason,
                error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, source_reason,
-               body)
+               ends_recovery, body)
     ), created AS (
         INSERT INTO wh_dead_letters (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
@@ -177,7 +151,7 @@ BEGIN
                metadata = CASE WHEN NOT m.keeps_message THEN deadletters_merge_workflow_sent(m.metadata, l.metadata)
                                ELSE deadletters_merge_workflow_sent(l.metadata, m.metadata) END
                           || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
-               origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin - 'refusal' END || m.stamp
+               origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
                         || deadletters_merge_warnings(l.origin, m.origin) || deadletters_get_worker(m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
                                 ELSE '{}' END
@@ -196,9 +170,9 @@ BEGIN
                -- The message can return before the outbox has recorded its redelivery, which then changes nothing.
                cycle = l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer,
                occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1,
-               recovery_status = CASE m.source_reason WHEN 'recovery_logged_error' THEN {{RecoveryStatus.HELD}}
-                                 ELSE {{RecoveryStatus.PENDING}} END,
-               recovered_at = NULL, next_recovery_at = NULL
+               (recovery_status, hold_reason) = (SELECT * FROM deadletters_get_state_after_failure(
+                   l.recovery_status, l.hold_reason, m.source_reason, m.ends_recovery AND (m.token_cycle < l.cycle) IS NOT TRUE)),
+               last_event = 'fail', recovered_at = NULL, next_recovery_at = NULL
           FROM messages m
          WHERE l.dead_letter_id = ANY (ARRAY(SELECT dead_letter_id FROM messages WHERE NOT is_new))
            AND l.dead_letter_id = m.dead_letter_id

@@ -30,6 +30,11 @@ BEGIN
     IF NOT EXISTS (SELECT FROM new_rows) THEN  -- Every move runs an UPDATE, which usually matches no rows.
         RETURN NULL;
     END IF;
+    PERFORM deadletters_check_transition(change.from_status, change.event, change.to_status)
+       FROM (SELECT DISTINCT o.recovery_status, nullif(w.last_event, o.last_event), w.recovery_status
+               FROM old_rows o FULL JOIN new_rows w USING (dead_letter_id)  -- A full join is never a nested loop.
+              WHERE o.recovery_status IS DISTINCT FROM w.recovery_status) AS change(from_status, event, to_status)
+      WHERE num_nulls(change.from_status, change.to_status) = 0;
     WITH changed AS (
         SELECT w.dead_letter_id, w.dead_lettered_at, w.generation,
                w.occurrence_count > o.occurrence_count AND NOT (

@@ -30,15 +30,25 @@ RETURNS SETOF uuid LANGUAGE sql AS $$
     RETURNING w.dead_letter_id
 $$;
 
+-- Returns a letter's message in {{work}}; see deadletters_queued_message. Takes no locks.
+CREATE FUNCTION deadletters_queued_message_{{work}}(p_letter uuid)
+RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, is_idle boolean) LANGUAGE sql STABLE AS $$
+    SELECT w.cycle, w.attempts - w.releases, w.scheduled_for,
+           w.lease_token IS NULL AND NOT w.suspect AND w.failure_reason IS DISTINCT FROM {{FailureReason.LEASE_EXPIRED}}
+           AND NOT (starts_with({{lane}}, '{{remote_prefix}}') AND w.attempts > 0)  -- A worker had claimed it.
+           AND (SELECT s.lease_token FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id) IS NULL
+      FROM {{work}} w WHERE w.dead_letter_id = p_letter AND w.processed_at IS NULL
+$$;
+
 -- The reverse of deadletters_emit_{{work}}: deletes requeued messages, unless a drainer has leased them.
 --
 -- p_letters: letters that the caller has locked.
 -- Returns the ids of the letters whose message was deleted.
 -- Locks: streams, then messages, skipping locked ones.
-CREATE FUNCTION deadletters_withdraw_{{work}}(p_letters uuid[], p_now timestamptz) RETURNS uuid[]
+CREATE FUNCTION deadletters_delete_messages_{{work}}(p_letters uuid[], p_now timestamptz) RETURNS uuid[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    v_withdrawn uuid[];
+    v_deleted uuid[];
 BEGIN
     -- MATERIALIZED keeps the planner from locking a stream before it has checked the message.
     WITH unleased AS MATERIALIZED (
@@ -56,11 +66,11 @@ BEGIN
     ), deleted AS (
         DELETE FROM {{work}} w USING idle WHERE w.{{id}} = idle.{{id}} RETURNING w.dead_letter_id
     )
-    SELECT array_agg(dead_letter_id) INTO v_withdrawn FROM deleted;
-    IF v_withdrawn IS NOT NULL THEN
+    SELECT array_agg(dead_letter_id) INTO v_deleted FROM deleted;
+    IF v_deleted IS NOT NULL THEN
         -- Cancels the counts made by the insert and delete triggers.
         INSERT INTO queues_counter_deltas (source, returned, removed)
-        VALUES ('{{work}}', -cardinality(v_withdrawn), -cardinality(v_withdrawn));
+        VALUES ('{{work}}', -cardinality(v_deleted), -cardinality(v_deleted));
     END IF;
-    RETURN coalesce(v_withdrawn, '{}');
+    RETURN coalesce(v_deleted, '{}');
 END $$;

@@ -158,7 +158,9 @@ BEGIN
            fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_by = p_instance_id,
            dead_lettered_at = CASE WHEN deadletters_is_probe(g.recovery_item_id) THEN l.dead_lettered_at ELSE p_now END,
            generation = p_generation, occurrence_count = l.occurrence_count + 1, row_version = l.row_version + 1,
-           recovery_status = {{RecoveryStatus.PENDING}}, recovered_at = NULL, next_recovery_at = NULL,
+           (recovery_status, hold_reason) = (
+               SELECT * FROM deadletters_get_state_after_failure(l.recovery_status, l.hold_reason, m.source_reason, true)),
+           last_event = 'fail', recovered_at = NULL, next_recovery_at = NULL,
            -- The count of automatic recoveries restarts on a build that the letter has not been tried on.
            recovery_attempts = CASE WHEN l.retried_on_generations @> ARRAY[p_generation] OR EXISTS (
                SELECT FROM deadletters_occurrences e

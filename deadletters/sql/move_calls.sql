@@ -125,7 +125,7 @@ BEGIN
                    SELECT * FROM deadletters_occurrences e
                     WHERE e.dead_letter_id = m.dead_letter_id AND e.number = l.occurrence_count LIMIT 1) n
              WHERE b.recovery_sent_at IS NOT NULL
-               AND coalesce(b.outcome, 'timed_out') IN ('timed_out', 'redelivered', 'refused')) v
+               AND coalesce(b.outcome, 'timed_out') IN ('timed_out', 'redelivered', 'refused', 'withdrawn')) v
      WHERE e.id = v.id;
     IF v_item_outcomes IS NOT NULL THEN
         PERFORM deadletters_end_recovery_items(v_item_outcomes, p_now);

@@ -3,32 +3,6 @@
 --
 -- "LATERAL (... LIMIT 1)" forces a lookup by key, which the planner may not choose while statistics are out of date.
 
--- Returns the sentences that an operator must read before a letter is recovered: those of its connector, and those
--- that follow from its earlier attempts. A letter that has any is never recovered automatically. Takes no locks.
-CREATE FUNCTION deadletters_get_warnings(p_letter uuid) RETURNS text[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
-BEGIN
-    RETURN (
-        SELECT ARRAY(SELECT jsonb_array_elements_text(l.origin -> 'warnings')) || array_remove(ARRAY[
-               CASE WHEN l.origin IS NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}} AND (
-                         l.source_reason = 'task_interrupted' OR EXISTS (
-                         SELECT FROM deadletters_occurrences o
-                          WHERE o.dead_letter_id = l.dead_letter_id AND o.source_reason = 'task_interrupted' OFFSET 0)) THEN
-                    'An attempt was interrupted, and its outcome is unknown. It may have done some or all of its work.' END,
-               CASE WHEN t.has_succeeded THEN
-                    'An earlier recovery of this letter succeeded. Recovering it again would repeat the work.' END,
-               CASE WHEN t.has_no_outcome THEN
-                    'An earlier recovery was sent, and its outcome is unknown. The work may already have been done.'
-               END], NULL)
-          FROM wh_dead_letters l
-         CROSS JOIN LATERAL (
-               SELECT bool_or(t.confirmed_at IS NOT NULL) AS has_succeeded,
-                      bool_or(t.sent_at IS NOT NULL AND t.confirmed_at IS NULL AND t.failed_at IS NULL) AS has_no_outcome
-                 FROM deadletters_recovery_tokens t
-                WHERE t.dead_letter_id = l.dead_letter_id
-                  AND l.recovery_status NOT IN ({{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.RECOVERED}})) t
-         WHERE l.dead_letter_id = p_letter);
-END $$;
-
 -- Returns whether a group's mute applies at p_now to each of p_sources. The first three arguments are the group's
 -- muted_until, muted_until_generation and muted_sources. recovery/builds.py ends a mute whose build is deployed.
 CREATE FUNCTION deadletters_is_muted(
@@ -63,28 +37,25 @@ BEGIN
          ORDER BY 1);
 END $$;
 
--- Returns the operators' decisions that restrict the automatic recovery of a letter, whether they were made on the
--- letter or on its group. A group's hold counts at once, before it has been copied to the letter. No row if the letter
--- does not exist. Takes no locks.
+-- Returns what blocks the automatic recovery of a letter, apart from its policy. A group's hold counts at once, before
+-- it has been copied to the letter. No row if the letter does not exist. Takes no locks.
 --
--- restriction: NULL if automatic recovery is allowed. Otherwise the first that applies of 'given_up', 'held',
---     'group_held', 'has_warnings', 'refused', 'linked_task', 'awaits_build', 'muted' and 'awaits_group'. "Retry now" overrides
---     all but warnings.
+-- restriction: the first Decision (lifecycle.py) that applies, or NULL. "Retry now" overrides all but holds and
+--     warnings. 'exhausted' comes last, because it is the only one that a build retry overrides.
+-- hold_reason: that of a held letter. It is 'inspect' if another system has held the letter without a reason.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
 -- muted_until: the end of the letter's mute or its group's, whichever is later.
 CREATE FUNCTION deadletters_get_restriction(p_letter uuid, p_now timestamptz, p_policies jsonb DEFAULT NULL)
-RETURNS TABLE (restriction text, own_disposition integer, holding_group uuid, muted_until timestamptz)
+RETURNS TABLE (restriction text, hold_reason text, own_disposition integer, holding_group uuid, muted_until timestamptz)
 LANGUAGE sql STABLE AS $$
     SELECT CASE
            WHEN own.disposition = {{Disposition.MARK_PERMANENTLY_FAILED}} THEN 'given_up'
            WHEN own.disposition = {{Disposition.HOLD_INDEFINITELY}} THEN 'held'
            WHEN holder.group_id IS NOT NULL THEN 'group_held'
-           -- The first condition saves a call for most letters.
-           WHEN (l.origin ? 'warnings' OR l.recoveries_total > 0 OR l.source_reason = 'task_interrupted')
-                AND cardinality(deadletters_get_warnings(l.dead_letter_id)) > 0 THEN 'has_warnings'
-           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN NULL
-           WHEN l.origin ? 'refusal' THEN 'refused'
+           WHEN hold.reason <> 'exhausted' THEN hold.reason
+           WHEN warned.restriction IS NOT NULL THEN warned.restriction
+           WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
            WHEN coalesce(l.muted_until_generation, g.muted_until_generation, g.fixed_in) IS NOT NULL AND EXISTS (
@@ -100,9 +71,17 @@ LANGUAGE sql STABLE AS $$
                 AND (SELECT f.site FROM deadletters_group_fingerprints f
                       WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) IS NULL
                THEN 'awaits_group'
+           ELSE hold.reason
            END,
-           own.disposition, holder.group_id, greatest(l.muted_until, g.muted_until)
+           hold.reason, own.disposition, holder.group_id, greatest(l.muted_until, g.muted_until)
       FROM wh_dead_letters l
+     CROSS JOIN LATERAL (
+           SELECT CASE WHEN l.recovery_status <> {{RecoveryStatus.HELD}} THEN NULL
+                       WHEN l.hold_reason = ANY ({{hold_reasons}}) THEN l.hold_reason
+                       WHEN l.operator_disposition <> {{Disposition.HOLD_INDEFINITELY}} THEN 'inspect' END AS reason) hold
+     CROSS JOIN LATERAL (
+           SELECT CASE WHEN deadletters_may_have_warnings(l)
+                       THEN deadletters_get_warning_restriction(l.dead_letter_id, p_now) END AS restriction) warned
       LEFT JOIN LATERAL (
            SELECT g.group_id,
                   CASE WHEN covers.hold THEN g.held_at END AS held_at,
@@ -252,24 +231,25 @@ END $$;
 -- p_reschedule: compute the end of the cooldown again, instead of trusting the letter's next_recovery_at.
 -- p_policies: for a simulation; see deadletters_evaluate_policy. A simulation does not wait for a letter's group.
 --
--- decision: a Decision (policies/decisions.py).
+-- decision: a Decision (lifecycle.py). waits_until: when that wait ends by itself, if that is known.
 -- policy_id: the letter's policy, even if that is manual.
 -- max_recoveries, is_exhausted: the limit of an automatic policy, and whether the letter has reached it.
--- recovery_status, operator_disposition, held_by_group, next_recovery_at: the values that the letter should have.
+-- recovery_status, hold_reason, operator_disposition, held_by_group, next_recovery_at: the values that the letter should have.
 -- is_changed: the letter has other values. Takes no locks.
 CREATE FUNCTION deadletters_decide(
     p_letters uuid[], p_now timestamptz, p_reschedule boolean DEFAULT false, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (
     dead_letter_id uuid, decision text, policy_id bigint, max_recoveries integer, is_exhausted boolean,
     recovery_status integer, operator_disposition integer, held_by_group uuid, next_recovery_at timestamptz,
-    is_changed boolean
+    hold_reason text, waits_until timestamptz, is_changed boolean
 ) LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
     l record;
 BEGIN
     FOR l IN
         SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
-               d.cause, d.current_item_id, d.occurrence_count, d.decided_at, d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
+               d.cause, d.current_item_id, d.recovery_attempts, d.hold_reason AS stored_hold_reason,
+               d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
                deadletters_is_outdated(d.error_fingerprint_version, d.fingerprint_checked_at, d.error_text)
                    OR r.restriction = 'awaits_group' AS awaits_group,
                CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
@@ -280,7 +260,8 @@ BEGIN
           LEFT JOIN LATERAL deadletters_evaluate_policy(
                d.dead_letter_id, d.source_table, d.message_type, d.cause, d.failure_reason, d.recovery_attempts,
                -- The cooldown starts with the import, so that an old backlog is not sent back at once.
-               greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz), p_policies) p
+               greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz,
+                        CASE d.last_event WHEN 'withdraw' THEN d.last_recovery_at END), p_policies) p
                -- An imported letter has another cause only if version 0.1.0 failed to send it. An operator must look at that.
                ON d.origin IS NULL OR d.cause = 'imported'
     LOOP
@@ -296,24 +277,18 @@ BEGIN
             {{RecoveryStatus.PENDING}}, {{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.HELD}}) THEN l.holding_group END;
         operator_disposition := CASE WHEN held_by_group IS NULL THEN l.own_disposition
                                      ELSE {{Disposition.HOLD_INDEFINITELY}} END;
-        IF l.held_by_group IS NOT NULL AND held_by_group IS NULL AND recovery_status = {{RecoveryStatus.HELD}} THEN
-            -- A letter that was sent and has not failed since is also held because its recovery timed out.
-            PERFORM FROM deadletters_occurrences o
-              WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count
-                AND o.recovery_sent_at IS NOT NULL AND (l.decided_at > o.recovery_ended_at) IS NOT TRUE;
-            IF NOT FOUND THEN
-                recovery_status := {{RecoveryStatus.PENDING}};
-            END IF;
-        END IF;
 
         decision := CASE
+            WHEN recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
+            WHEN recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
             WHEN recovery_status NOT IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) THEN 'inactive'
             WHEN l.restriction IN ('given_up', 'held', 'group_held') THEN l.restriction
-            WHEN recovery_status = {{RecoveryStatus.HELD}} THEN 'held'
+            WHEN l.hold_reason IS NOT NULL THEN l.hold_reason
             WHEN NOT l.can_be_sent THEN 'unsupported'
-            WHEN l.restriction = 'has_warnings' THEN l.restriction
+            WHEN l.restriction IN ('in_flight', 'has_warnings') THEN l.restriction
             WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
-            WHEN l.max_recoveries IS NULL AND l.cause = 'no_handler' AND l.is_opted_out IS NOT TRUE THEN 'awaits_handler'
+            WHEN l.max_recoveries IS NULL AND l.cause = 'no_handler' AND l.is_opted_out IS NOT TRUE
+                THEN CASE WHEN l.recovery_attempts < {{max_handler_recoveries}} THEN 'awaits_handler' ELSE 'no_retries_left' END
             WHEN l.max_recoveries IS NULL THEN 'manual'
             WHEN l.restriction <> 'awaits_group' THEN l.restriction
             -- The letter's final group may be held or muted.
@@ -321,18 +296,19 @@ BEGIN
             -- The run may send the letter again, and take back the recovery that it has used.
             WHEN l.current_item_id IS NOT NULL AND deadletters_may_return(l.current_item_id) THEN 'in_run'
             -- A policy does not close a letter that an operator has released or reopened.
-            WHEN is_exhausted AND l.is_released_or_reopened THEN 'exhausted'
+            WHEN is_exhausted AND l.is_released_or_reopened THEN 'no_retries_left'
             WHEN is_exhausted AND l.exhausted_action = 'give_up' THEN 'given_up'
-            WHEN is_exhausted THEN 'held'
+            WHEN is_exhausted THEN 'exhausted'
             WHEN next_recovery_at <= p_now AND (p_reschedule OR l.next_recovery_at IS NOT NULL) THEN 'due'
             ELSE 'scheduled' END;
 
+        hold_reason := coalesce(CASE WHEN decision = ANY ({{hold_reasons}}) THEN decision END, l.hold_reason, l.stored_hold_reason);
         recovery_status := CASE
-            WHEN decision IN ('held', 'group_held') THEN {{RecoveryStatus.HELD}}
+            WHEN recovery_status NOT IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) THEN recovery_status
+            WHEN decision IN ('held', 'group_held', hold_reason) THEN {{RecoveryStatus.HELD}}
             WHEN decision = 'given_up' THEN {{RecoveryStatus.PERMANENTLY_FAILED}}
-            ELSE recovery_status END;
+            ELSE {{RecoveryStatus.PENDING}} END;
         next_recovery_at := CASE
-            WHEN decision = 'inactive' THEN l.next_recovery_at
             WHEN decision = 'requested' THEN coalesce(l.next_recovery_at, p_now)
             WHEN decision IN ('due', 'scheduled') THEN next_recovery_at
             WHEN decision = 'muted' THEN greatest(next_recovery_at, l.muted_until)
@@ -346,7 +322,12 @@ BEGIN
         IF next_recovery_at > '9998-12-31 00:00+00' THEN
             next_recovery_at := '9998-12-31 00:00+00';
         END IF;
+        waits_until := CASE WHEN decision IN ('scheduled', 'muted') THEN next_recovery_at END;
+        IF decision = 'in_flight' THEN
+            SELECT max(w.waits_until) INTO waits_until FROM deadletters_get_warnings(l.dead_letter_id, p_now) w;
+        END IF;
         is_changed := recovery_status <> l.recovery_status OR operator_disposition <> l.operator_disposition
+            OR hold_reason IS DISTINCT FROM l.stored_hold_reason
             OR held_by_group IS DISTINCT FROM l.held_by_group OR next_recovery_at IS DISTINCT FROM l.next_recovery_at;
         RETURN NEXT;
     END LOOP;
@@ -370,13 +351,16 @@ BEGIN
     WITH changed AS (
         UPDATE wh_dead_letters l
            SET recovery_status = d.recovery_status, operator_disposition = d.operator_disposition,
-               held_by_group = d.held_by_group, next_recovery_at = d.next_recovery_at,
+               held_by_group = d.held_by_group, hold_reason = d.hold_reason, next_recovery_at = d.next_recovery_at,
+               last_event = CASE d.recovery_status WHEN l.recovery_status THEN l.last_event
+                            WHEN {{RecoveryStatus.HELD}} THEN 'hold' WHEN {{RecoveryStatus.PENDING}} THEN 'release'
+                            ELSE 'give_up' END,
                -- A new time alone does not make a page or a run's selection stale.
                row_version = l.row_version + ((l.recovery_status, l.operator_disposition, l.held_by_group)
                    IS DISTINCT FROM (d.recovery_status, d.operator_disposition, d.held_by_group))::integer
           FROM jsonb_to_recordset(v_changes) AS d(
                dead_letter_id uuid, decision text, recovery_status integer, operator_disposition integer,
-               held_by_group uuid, next_recovery_at timestamptz)
+               held_by_group uuid, hold_reason text, next_recovery_at timestamptz)
          WHERE l.dead_letter_id = ANY (v_changed) AND l.dead_letter_id = d.dead_letter_id
         RETURNING d.decision, concat_ws(':', l.source_table, l.perspective_name) AS queue, l.stream_id,
                   l.dead_letter_id AS held_by

@@ -99,14 +99,15 @@ BEGIN
                       WHEN 'failed_again' THEN l.current_item_id = i.item_id
                       WHEN 'failed_differently'
                           THEN l.current_item_id = i.item_id
-                               AND coalesce(l.origin #>> '{refusal, code}', l.cause) IN ('attempts_exhausted', 'imported')
+                               AND coalesce((SELECT t.refusal_code FROM deadletters_get_refusal(l.dead_letter_id) t), l.cause)
+                                   IN ('attempts_exhausted', 'imported')
                       ELSE l.cycle = i.cycle AND EXISTS (SELECT FROM deadletters_blocking_letter(l)) END
                   AND (v_run.kind <> 'manual' OR NOT EXISTS (
                        SELECT FROM deadletters_operator_actions a
                         WHERE a.dead_letter_id = l.dead_letter_id AND a.action = 'triage'
                           AND a.at > coalesce(i.sent_at, i.ended_at)))
-                  AND deadletters_get_warnings(l.dead_letter_id) <@ (v_run.warnings || p_expected_warnings)
-                  AND l.source_reason IS DISTINCT FROM 'recovery_logged_error'  -- It may have done its work.
+                  AND ARRAY(SELECT w.text FROM deadletters_get_warnings(l.dead_letter_id) w) <@ (v_run.warnings || p_expected_warnings)
+                  AND l.hold_reason IS DISTINCT FROM 'inspect'  -- It may have done its work.
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
          CROSS JOIN LATERAL (
                SELECT coalesce(sum(o.return_count), 0) AS refunds

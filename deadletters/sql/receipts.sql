@@ -18,6 +18,17 @@ LANGUAGE sql STABLE AS $$
      WHERE t.dead_letter_id = p_letter AND t.cycle = p_cycle ORDER BY t.id + 0 DESC LIMIT 1
 $$;
 
+-- Returns the token whose refusal explains why a letter is not recovered, or no row. Takes no locks.
+--
+-- A failure of the message disproves a refusal by its sender, but not that of a consumer who got another delivery.
+CREATE FUNCTION deadletters_get_refusal(p_letter uuid) RETURNS SETOF deadletters_recovery_tokens LANGUAGE sql STABLE AS $$
+    SELECT t.* FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
+     WHERE l.dead_letter_id = p_letter AND t.refusal_code IS NOT NULL
+       AND (t.refused_at IS NOT NULL OR num_nonnulls(t.failed_at, t.confirmed_at) = 0)
+       AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}, {{RecoveryStatus.PERMANENTLY_FAILED}})
+     LIMIT 1
+$$;
+
 -- Records that recovered messages have been handed to another system.
 --
 -- p_messages: array of {dead_letter_id, cycle, state}. The state is one of:
@@ -44,6 +55,7 @@ BEGIN
         UPDATE wh_dead_letters l
            SET recovery_status = CASE m.state WHEN 'redelivered' THEN {{RecoveryStatus.REDELIVERED}}
                                  ELSE l.recovery_status END,
+               last_event = CASE m.state WHEN 'redelivered' THEN 'redeliver' ELSE l.last_event END,
                redelivered_at = p_now, cycle = m.cycle, next_recovery_at = NULL, row_version = l.row_version + 1
           FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, cycle integer, state text)
          -- "IS TRUE" hides the conditions from the planner, which might prefer a partial index to the primary key.
@@ -57,7 +69,7 @@ BEGIN
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (v_letters)
        AND CASE WHEN l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-                THEN cardinality(deadletters_get_warnings(l.dead_letter_id)) > 0 END;
+                THEN deadletters_get_warning_restriction(l.dead_letter_id, p_now) IS NOT NULL END;
     IF v_redelivered IS NULL THEN
         RETURN 0;
     END IF;
@@ -73,10 +85,10 @@ END $$;
 
 -- Ends recoveries of imported letters that could not be sent, or that their consumer refused to run.
 --
--- This is not a failure of the message, so the letter keeps its error and group. It is opened with the refusal in its
--- origin, which stops automatic recovery. It does not change if it has been recovered, or sent again.
+-- This is not a failure of the message, so the letter keeps its error and group, and the token stores the refusal. The
+-- letter is held, unless its destination was only unavailable. It does not change if it has been closed, or sent again.
 --
--- p_refusals: array of {token_id, code, text}. A token that already has an outcome is ignored.
+-- p_refusals: array of {token_id, code, text}. The code of a refusal by the sender is a Cause.
 -- p_is_from_consumer: the refusal is the outcome of a message that has arrived.
 -- Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_refuse(p_refusals jsonb, p_is_from_consumer boolean, p_now timestamptz DEFAULT clock_timestamp())
@@ -86,33 +98,41 @@ DECLARE
     v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
     v_refusal jsonb;
     v_token deadletters_recovery_tokens;
+    v_event text;
+    v_hold_reason text;
 BEGIN
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
     FOR v_refusal IN SELECT jsonb_array_elements(p_refusals) LOOP
-        UPDATE deadletters_recovery_tokens t SET failed_at = CASE WHEN p_is_from_consumer THEN p_now END
-         WHERE t.id = (v_refusal ->> 'token_id')::bigint AND num_nonnulls(t.failed_at, t.confirmed_at) = 0
+        UPDATE deadletters_recovery_tokens t
+           SET refusal_code = v_refusal ->> 'code', refusal_text = v_refusal ->> 'text',
+               refused_at = CASE WHEN p_is_from_consumer THEN p_now END
+         WHERE t.id = (v_refusal ->> 'token_id')::bigint AND t.refused_at IS NULL
+           AND (p_is_from_consumer OR num_nonnulls(t.failed_at, t.confirmed_at) = 0)
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT FOUND;
 
-        UPDATE wh_dead_letters l
-           SET origin = l.origin || jsonb_build_object('refusal', v_refusal - 'token_id'),
-               recovery_status = CASE WHEN l.recovery_status IN ({{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.REDELIVERED}})
-                                      THEN {{RecoveryStatus.PENDING}} ELSE l.recovery_status END,
-               cycle = greatest(l.cycle, v_token.cycle), row_version = l.row_version + 1
-         WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
-           AND NOT EXISTS (SELECT FROM deadletters_recovery_tokens t
-                            WHERE t.dead_letter_id = v_token.dead_letter_id AND t.id + 0 > v_token.id);
-        IF FOUND THEN
-            UPDATE deadletters_occurrences o SET outcome = 'refused', recovery_ended_at = p_now
-             WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number
-               AND o.recovery_sent_at IS NOT NULL;
-        END IF;
         UPDATE deadletters_recovery_items i
            SET state = 'failed_differently', reason = 'refused', ended_at = p_now, delayed_until = NULL
          WHERE i.item_id = v_token.item_id
            AND (i.state IN ('sent', 'timed_out', 'redelivered') AND i.cycle < v_token.cycle) IS TRUE;
+
+        UPDATE wh_dead_letters l SET cycle = v_token.cycle
+         WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
+           AND v_token.cycle >= l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer;
+        CONTINUE WHEN NOT FOUND;
+        UPDATE deadletters_occurrences o SET outcome = 'refused', recovery_ended_at = p_now
+         WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number
+           AND o.recovery_sent_at IS NOT NULL AND num_nonnulls(v_token.failed_at, v_token.confirmed_at) = 0;
+
+        v_hold_reason := CASE
+            WHEN p_is_from_consumer AND v_token.refusal_code IN ({{needs_build_refusals}}) THEN 'needs_build'
+            WHEN p_is_from_consumer THEN 'refused'
+            WHEN v_token.sent_at IS NOT NULL THEN 'no_outcome'
+            WHEN v_token.refusal_code NOT IN ('attempts_exhausted', 'delay_cap') THEN 'refused' END;
+        v_event := CASE WHEN v_hold_reason IS NULL THEN 'withdraw' WHEN v_hold_reason = 'no_outcome' THEN 'time_out'
+                        ELSE 'refuse' END;
+        PERFORM deadletters_apply_event(ARRAY[v_token.dead_letter_id], v_event, p_now, v_hold_reason);
     END LOOP;
-    PERFORM deadletters_apply_policies(v_letters, p_now);
 END $$;
 
 -- Returns true if a letter's message has failed after the success that a token confirms.
@@ -177,12 +197,11 @@ BEGIN
             WHERE o.dead_letter_id = t.dead_letter_id AND o.number = t.occurrence_number LIMIT 1) o ON true
      WHERE t.id = ANY (v_confirmed_tokens);
 
-    UPDATE wh_dead_letters l
-       SET recovery_status = {{RecoveryStatus.RECOVERED}}, recovered_at = p_now, next_recovery_at = NULL,
-           -- The receipt can arrive before the outbox has recorded the redelivery, which then changes nothing.
-           cycle = l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer,
-           row_version = l.row_version + 1
-     WHERE l.dead_letter_id = ANY (v_closed) AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE;
+    -- The receipt can arrive before the outbox has recorded the redelivery, which then changes nothing.
+    UPDATE wh_dead_letters l SET cycle = l.cycle + 1
+     WHERE l.dead_letter_id = ANY (v_closed)
+       AND (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL) IS TRUE;
+    PERFORM deadletters_apply_event(v_closed, 'succeed', p_now);
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
     UPDATE deadletters_occurrences o SET outcome = 'recovered', skip_reason = NULL, recovery_ended_at = p_now
@@ -224,21 +243,13 @@ BEGIN
     UPDATE deadletters_recovery_tokens SET sent_at = p_now WHERE id = v_token.id AND sent_at IS NULL;
 
     IF v_letter.edited_version IS DISTINCT FROM v_token.edited_version OR deadletters_failed_after(v_token, true) THEN
-        UPDATE wh_dead_letters
-           SET recovery_status = {{RecoveryStatus.HELD}}, next_recovery_at = NULL, row_version = row_version + 1
-         WHERE dead_letter_id = v_id AND recovery_status = {{RecoveryStatus.PENDING}};
+        PERFORM deadletters_apply_event(ARRAY[v_id], 'hold', p_now, 'inspect');
         RETURN;
     END IF;
-    IF v_letter.recovery_status = {{RecoveryStatus.RECOVERING}} THEN
-        -- An imported letter has been sent again, as another message. If that has left, its own outcome decides.
-        PERFORM deadletters_withdraw_unsent(ARRAY[v_id], p_now);
-        IF v_letter.redelivered_at IS NOT NULL OR EXISTS (SELECT FROM deadletters_queued_message(v_id)) THEN
-            RETURN;
-        END IF;
+    -- An imported letter may have been sent again, as another message. If that has left, its own outcome decides.
+    IF v_letter.recovery_status = {{RecoveryStatus.RECOVERING}} AND deadletters_withdraw_unsent(ARRAY[v_id], p_now) = '{}' THEN
+        RETURN;
     END IF;
-    UPDATE wh_dead_letters
-       SET recovery_status = {{RecoveryStatus.REDELIVERED}}, redelivered_at = p_now, next_recovery_at = NULL,
-           row_version = row_version + 1
-     WHERE dead_letter_id = v_id;
+    PERFORM deadletters_apply_event(ARRAY[v_id], 'redeliver', p_now);
     PERFORM deadletters_unblock_stream(v_letter);
 END $$;

@@ -164,14 +164,17 @@ END $$;
 CREATE FUNCTION deadletters_mark_recovering(
     p_sent uuid[], p_messages jsonb, p_actor text, p_kind text, p_generation text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_counted uuid[] := ARRAY(
+        SELECT e.dead_letter_id FROM jsonb_to_recordset(p_messages) AS e(dead_letter_id uuid, item_id uuid)
+         WHERE p_kind = 'schedule' AND NOT deadletters_is_probe(e.item_id)
+           AND (SELECT l.operator_disposition FROM wh_dead_letters l WHERE l.dead_letter_id = e.dead_letter_id)
+               <> {{Disposition.RETRY_NOW}});
 BEGIN
     UPDATE wh_dead_letters l
-       SET recovery_status = {{RecoveryStatus.RECOVERING}}, recoveries_total = l.recoveries_total + 1,
+       SET recovery_status = {{RecoveryStatus.RECOVERING}}, last_event = 'send', recoveries_total = l.recoveries_total + 1,
            last_recovery_at = p_now,
-           origin = CASE WHEN l.origin ? 'refusal' THEN l.origin - 'refusal' ELSE l.origin END,
-           recovery_attempts = l.recovery_attempts
-                               + (p_kind = 'schedule' AND l.operator_disposition <> {{Disposition.RETRY_NOW}}
-                                  AND NOT deadletters_is_probe(e.item_id))::integer,
+           recovery_attempts = l.recovery_attempts + (l.dead_letter_id = ANY (v_counted))::integer,
            next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]
@@ -182,6 +185,7 @@ BEGIN
      WHERE l.dead_letter_id = ANY (p_sent) AND l.dead_letter_id = e.dead_letter_id;
     UPDATE deadletters_occurrences o
        SET recovery_sent_at = p_now, recovery_actor = p_actor, outcome = NULL, recovery_ended_at = NULL,
+           is_recovery_counted = o.dead_letter_id = ANY (v_counted),
            recovery_item_id = (SELECT l.current_item_id FROM wh_dead_letters l
                                 WHERE l.dead_letter_id = o.dead_letter_id)
      WHERE o.id = ANY (deadletters_latest_occurrences(p_sent));
@@ -216,14 +220,13 @@ BEGIN
     -- Drainers usually pass one letter, and statements on a single key can reuse their plans.
     FOR v_letter IN SELECT unnest(p_dead_letters) ORDER BY 1 LOOP
         v_skip_reason := p_skip_reasons ->> v_letter::text;
-        UPDATE wh_dead_letters l
-           SET recovery_status = CASE WHEN v_skip_reason IS NULL THEN {{RecoveryStatus.RECOVERED}}
-                                      WHEN l.operator_disposition = {{Disposition.MARK_PERMANENTLY_FAILED}}
-                                      THEN {{RecoveryStatus.PERMANENTLY_FAILED}} ELSE {{RecoveryStatus.HELD}} END,
-               recovered_at = CASE WHEN v_skip_reason IS NULL THEN p_now END,
-               next_recovery_at = NULL, row_version = l.row_version + 1
-         WHERE l.dead_letter_id = v_letter
-        RETURNING l.current_item_id, l.occurrence_count INTO v_item, v_number;
+        SELECT l.current_item_id, l.occurrence_count INTO v_item, v_number
+          FROM wh_dead_letters l WHERE l.dead_letter_id = v_letter FOR NO KEY UPDATE;
+        IF v_skip_reason IS NULL THEN
+            PERFORM deadletters_apply_event(ARRAY[v_letter], 'succeed', p_now);
+        ELSE
+            PERFORM deadletters_apply_event(ARRAY[v_letter], 'skip', p_now, 'inspect');
+        END IF;
         UPDATE deadletters_occurrences o
            SET outcome = CASE WHEN v_skip_reason IS NULL THEN 'recovered' ELSE 'skipped' END,
                skip_reason = v_skip_reason, recovery_ended_at = p_now

@@ -23,9 +23,11 @@ $$;
 
 -- A hold rejects a manual recovery unless p_include_held. A decision that the user has not seen always rejects
 -- it: a change to the letter, and a hold or mute of its group since p_confirmed_at.
+--
+-- p_confirmed_at: NULL for the recovery of a single letter, which alone can override a warning of the class 'wait'.
 CREATE FUNCTION deadletters_get_manual_rejection(
     p_letter uuid, p_source text, p_group uuid, p_is_held boolean, p_has_changed boolean, p_include_held boolean,
-    p_confirmed_at timestamptz, p_now timestamptz
+    p_may_have_warnings boolean, p_confirmed_at timestamptz, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     WITH group_decisions AS (
         SELECT r.restriction = 'group_held' AS is_held, g.held_at > p_confirmed_at AS is_new_hold, mute.is_new AS is_new_mute
@@ -45,21 +47,23 @@ CREATE FUNCTION deadletters_get_manual_rejection(
            WHEN EXISTS (SELECT FROM group_decisions WHERE is_held AND (is_new_hold OR NOT p_include_held)) THEN 'held'
            WHEN p_has_changed THEN 'changed'
            WHEN EXISTS (SELECT FROM group_decisions WHERE is_new_mute) THEN 'muted'
+           WHEN p_may_have_warnings AND p_confirmed_at IS NOT NULL
+               THEN nullif(deadletters_get_warning_restriction(p_letter, p_now), 'has_warnings')
            END
 $$;
 
--- Any hold, warning or mute rejects a scheduled recovery or a build retry. These also need a reason to run: an
+-- deadletters_get_restriction rejects a scheduled recovery or a build retry. These also need a reason to run: an
 -- operator's request, the build that fixes its group, or an automatic policy.
 CREATE FUNCTION deadletters_get_automatic_rejection(
-    p_letter uuid, p_status integer, p_disposition integer, p_group uuid, p_is_held boolean, p_has_changed boolean,
+    p_letter uuid, p_disposition integer, p_group uuid, p_has_changed boolean,
     p_kind text, p_generation text, p_now timestamptz
 ) RETURNS TABLE (rejection text) LANGUAGE sql STABLE AS $$
     SELECT CASE
-           WHEN p_is_held OR r.restriction = 'group_held' THEN 'held'
+           WHEN r.restriction IN ('given_up', 'held', 'group_held') THEN 'held'
            WHEN p_has_changed THEN 'changed'
-           WHEN p_kind = 'schedule' AND p_status = {{RecoveryStatus.HELD}} THEN 'held'
-           WHEN r.restriction IN ('has_warnings', 'refused', 'linked_task') THEN r.restriction
-           WHEN r.restriction IS NOT NULL THEN 'muted'
+           WHEN r.hold_reason <> 'exhausted' OR r.hold_reason = 'exhausted' AND p_kind = 'schedule' THEN 'held'
+           WHEN r.restriction IN ('in_flight', 'has_warnings', 'linked_task') THEN r.restriction
+           WHEN r.restriction <> 'exhausted' THEN 'muted'
            WHEN NOT (p_disposition = {{Disposition.RETRY_NOW}}
                      OR p_kind <> 'schedule' AND EXISTS (
                         SELECT FROM deadletters_failure_groups g
@@ -77,8 +81,7 @@ CREATE FUNCTION deadletters_get_rejection(
     WITH letter AS (
         SELECT l.source_table AS source, l.recovery_status AS status, l.operator_disposition AS disposition,
                l.operator_disposition IN ({{Disposition.HOLD_INDEFINITELY}}, {{Disposition.MARK_PERMANENTLY_FAILED}})
-               -- This task has probably done its work, and the next run usually selects it again.
-               OR (l.recovery_status = {{RecoveryStatus.HELD}} AND l.source_reason = 'recovery_logged_error') IS TRUE AS is_held,
+               OR l.recovery_status = {{RecoveryStatus.HELD}} AS is_held, deadletters_may_have_warnings(l) AS may_have_warnings,
                l.cycle <> coalesce(p_cycle, l.cycle) OR l.row_version <> coalesce(p_row_version, l.row_version) AS has_changed,
                (SELECT f.group_id FROM deadletters_group_fingerprints f
                  WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version) AS group_id
@@ -91,9 +94,9 @@ CREATE FUNCTION deadletters_get_rejection(
            WHEN status = {{RecoveryStatus.REDELIVERED}} THEN 'redelivered'
            WHEN p_kind = 'manual' THEN (SELECT * FROM deadletters_get_manual_rejection(
                 p_letter, source, group_id, is_held, has_changed, coalesce(p_include_held, false),
-                coalesce(p_confirmed_at, 'infinity'), p_now))
+                may_have_warnings, p_confirmed_at, p_now))
            ELSE (SELECT * FROM deadletters_get_automatic_rejection(
-                p_letter, status, disposition, group_id, is_held, has_changed, p_kind, p_generation, p_now))
+                p_letter, disposition, group_id, has_changed, p_kind, p_generation, p_now))
            END
       FROM letter
     OFFSET 0  -- Otherwise the rules are evaluated again wherever the caller mentions the result.

@@ -18,9 +18,8 @@ $$;
 -- themselves or through their group.
 --
 -- p_worker_timeout: the heartbeat age up to which a worker is live.
--- p_max_recoveries: the limit on a letter's automatic recoveries.
 CREATE FUNCTION deadletters_lock_newly_handled(
-    p_worker_timeout interval, p_max_recoveries integer, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
+    p_worker_timeout interval, p_limit integer, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS SETOF uuid LANGUAGE sql SET jit = off AS $$
     WITH workers AS (
         SELECT metadata, last_heartbeat_at FROM wh_service_instances WHERE last_heartbeat_at > p_now - p_worker_timeout
@@ -42,7 +41,7 @@ CREATE FUNCTION deadletters_lock_newly_handled(
        AND l.message_type = h.type AND coalesce(l.perspective_name, '') = h.perspective
      WHERE l.cause = 'no_handler' AND l.recovery_status = {{RecoveryStatus.PENDING}}
        AND l.source_table IN ('wh_inbox', 'wh_perspective_events') AND l.dead_lettered_at < h.reported_at
-       AND l.next_recovery_at IS NULL AND l.recovery_attempts < p_max_recoveries
+       AND l.next_recovery_at IS NULL AND l.recovery_attempts < {{max_handler_recoveries}}
        AND (SELECT r.restriction FROM deadletters_get_restriction(l.dead_letter_id, p_now) r) IS NULL
        AND deadletters_is_automatic(l.dead_letter_id)
      ORDER BY l.dead_lettered_at, l.dead_letter_id

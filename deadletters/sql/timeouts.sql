@@ -1,21 +1,5 @@
 -- End recoveries that are blocked, overdue, unclaimed or lost. Locked rows are left for the next call.
 
--- Returns a letter's requeued message, from whichever queue has it.
-CREATE FUNCTION deadletters_queued_message(p_letter uuid) RETURNS TABLE (attempts integer, scheduled_for timestamptz)
-LANGUAGE sql STABLE AS $$
-    SELECT attempts, scheduled_for FROM wh_inbox WHERE dead_letter_id = p_letter AND processed_at IS NULL
-    UNION ALL
-    SELECT attempts, scheduled_for FROM wh_outbox WHERE dead_letter_id = p_letter AND processed_at IS NULL
-    UNION ALL
-    SELECT attempts, scheduled_for FROM wh_perspective_events WHERE dead_letter_id = p_letter AND processed_at IS NULL
-$$;
-
--- Deletes the unleased messages of locked letters from all queues, and returns the ids of those letters.
-CREATE FUNCTION deadletters_withdraw(p_letters uuid[], p_now timestamptz) RETURNS uuid[] LANGUAGE sql STRICT AS $$
-    SELECT deadletters_withdraw_wh_inbox(p_letters, p_now) || deadletters_withdraw_wh_outbox(p_letters, p_now)
-           || deadletters_withdraw_wh_perspective_events(p_letters, p_now)
-$$;
-
 -- Takes back up to p_limit sent items that wait behind an unresolved letter, usually one that has just failed again.
 -- The items are skipped, and the recovery does not count against their letters.
 --
@@ -26,7 +10,6 @@ CREATE FUNCTION deadletters_withdraw_blocked_items(
 ) RETURNS integer LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
 DECLARE
     v_streams uuid[];
-    v_letters uuid[];
 BEGIN
     -- A cheap check first, because the dispatcher calls this function often.
     v_streams := ARRAY(
@@ -39,30 +22,25 @@ BEGIN
     IF cardinality(v_streams) = 0 THEN
         RETURN 0;
     END IF;
-    v_letters := deadletters_withdraw(ARRAY(
+    RETURN cardinality(deadletters_withdraw_unsent(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.dead_letter_id = ANY (ARRAY(
                SELECT i.dead_letter_id FROM deadletters_recovery_items i
                 WHERE i.state = 'sent' AND (p_run IS NULL OR i.run_id = p_run) AND i.stream_id = ANY (v_streams)))
            AND l.recovery_status = {{RecoveryStatus.RECOVERING}} AND EXISTS (SELECT FROM deadletters_blocking_letter(l))
-         LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now);
-
-    UPDATE wh_dead_letters l
-       SET recovery_status = {{RecoveryStatus.PENDING}}, next_recovery_at = p_now + interval '30 minutes',
-           recoveries_total = l.recoveries_total - 1,
-           recovery_attempts = greatest(l.recovery_attempts - (r.kind = 'schedule' AND NOT i.is_probe)::integer, 0),
-           retried_on_generations = array_remove(l.retried_on_generations, r.generation),
-           current_item_id = NULL, row_version = l.row_version + 1
-      FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
-     WHERE l.dead_letter_id = ANY (v_letters) AND i.item_id = l.current_item_id;
-    PERFORM deadletters_apply_policies(v_letters, p_now);
-    UPDATE deadletters_occurrences SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL
-     WHERE id = ANY (deadletters_latest_occurrences(v_letters)) AND outcome IS NULL;
-    UPDATE deadletters_recovery_items
-       SET state = 'skipped', reason = 'stream_blocked', sent_at = NULL, delayed_until = NULL, ended_at = p_now
-     WHERE dead_letter_id = ANY (v_letters) AND state = 'sent';
-    RETURN cardinality(v_letters);
+         LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'stream_blocked'));
 END $$;
+
+-- Withdraws up to p_limit cancelled recoveries whose messages a drainer has given back, and returns their number.
+--
+-- Locks: letters, streams, messages, then occurrences and items.
+CREATE FUNCTION deadletters_sweep_cancelled(p_limit integer) RETURNS integer LANGUAGE sql AS $$
+    SELECT cardinality(deadletters_withdraw_cancelled(ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l
+         WHERE l.dead_letter_id = ANY ((SELECT deadletters_find_unsent(array_agg(c.dead_letter_id)) FROM wh_dead_letters c
+                                         WHERE c.recovery_status = {{RecoveryStatus.RECOVERING}} AND c.last_event = 'cancel')::uuid[])
+         LIMIT p_limit FOR UPDATE SKIP LOCKED)))
+$$;
 
 -- Records a timeout on the latest occurrence and the sent item of each locked letter.
 CREATE FUNCTION deadletters_record_timeouts(p_letters uuid[], p_reason text, p_now timestamptz) RETURNS void
@@ -122,20 +100,14 @@ END $$;
 
 -- Ends the recovery of locked letters that have no queued message. They are held for an operator, or given up if
 -- an operator asked for that. Returns their number.
---
--- p_unsent: letters whose message has certainly not left the outbox.
-CREATE FUNCTION deadletters_hold_timed_out(
-    p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost', p_unsent uuid[] DEFAULT '{}'
-) RETURNS integer LANGUAGE sql AS $$
-    UPDATE wh_dead_letters
-       SET recovery_status = {{RecoveryStatus.HELD}}, row_version = row_version + 1
-     WHERE dead_letter_id = ANY (p_letters);
+CREATE FUNCTION deadletters_hold_timed_out(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'message_lost')
+RETURNS integer LANGUAGE sql AS $$
     -- A drainer may have been killed after it had handed the message to a connector.
     UPDATE deadletters_recovery_tokens SET sent_at = p_now
      WHERE id = ANY (ARRAY(
            SELECT t.id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle + 1) t
-            WHERE l.dead_letter_id = ANY (p_letters) AND l.dead_letter_id <> ALL (p_unsent) AND l.origin IS NOT NULL));
-    SELECT deadletters_apply_policies(p_letters, p_now);
+            WHERE l.dead_letter_id = ANY (p_letters) AND l.redelivered_at IS NULL AND l.origin IS NOT NULL));
+    SELECT deadletters_apply_event(p_letters, 'time_out', p_now, 'no_outcome');
     SELECT deadletters_record_timeouts(p_letters, p_reason, p_now);
     SELECT cardinality(p_letters);
 $$;
@@ -167,8 +139,8 @@ BEGIN
 END $$;
 
 -- Times out up to p_limit recoveries whose message has waited longer than p_timeout for a drainer. The message is
--- removed from its queue, so the held letter can safely be edited, recovered or given up. In a run, p_timeout
--- starts when the item times out.
+-- removed from its queue. If it is certainly unsent, its letter returns to its policy, and has used one automatic
+-- recovery even as a probe. Any other letter is held. In a run, p_timeout starts when the item times out.
 --
 -- Returns the number of letters. Locks: letters, streams, messages, then occurrences.
 CREATE FUNCTION deadletters_time_out_unclaimed(
@@ -185,13 +157,16 @@ DECLARE
            AND NOT EXISTS (SELECT FROM deadletters_recovery_items i
                             WHERE i.item_id = l.current_item_id AND (i.state = 'sent' OR i.ended_at >= v_cutoff))
          LIMIT p_limit FOR UPDATE SKIP LOCKED);
-    -- No worker of a remote source has or has lost these messages.
-    v_unsent uuid[] := ARRAY(
-        SELECT w.dead_letter_id FROM wh_outbox w
-         WHERE w.dead_letter_id = ANY (v_letters) AND w.processed_at IS NULL AND w.lease_token IS NULL AND w.attempts = 0
-           AND starts_with(w.destination, '{{remote_prefix}}'));
+    v_unsent uuid[] := deadletters_find_unsent(v_letters);
 BEGIN
-    RETURN deadletters_hold_timed_out(deadletters_withdraw(v_letters, p_now), p_now, p_unsent => v_unsent);
+    v_letters := deadletters_delete_messages(v_letters, p_now);
+    v_unsent := ARRAY(SELECT unnest(v_letters) INTERSECT SELECT unnest(v_unsent));
+    UPDATE wh_dead_letters l SET recovery_attempts = l.recovery_attempts + 1
+     WHERE l.dead_letter_id = ANY (v_unsent) AND deadletters_is_probe(l.current_item_id);
+    PERFORM deadletters_record_timeouts(v_unsent, 'message_lost', p_now);
+    PERFORM deadletters_apply_event(v_unsent, 'withdraw', p_now);
+    PERFORM deadletters_hold_timed_out(ARRAY(SELECT unnest(v_letters) EXCEPT SELECT unnest(v_unsent)), p_now);
+    RETURN cardinality(v_letters);
 END $$;
 
 -- Times out up to p_limit recoveries that are older than p_grace and whose message has disappeared from its queue.

@@ -40,7 +40,12 @@ def write(results: Sequence[Result]) -> None:
     stream_ids = {row.stream_id for row in rows if row.stream_id}
     lease.lock_streams(stream_ids)
 
-    succeeded, retries, recovery_attempts = [], [], []
+    # This comes first, because what becomes of a letter depends on whether its message may have been sent.
+    recoveries = [_describe_recovery(result) for result in results if result.delivery.row.dead_letter_id]
+    if store and (unconfirmed := [each for each in recoveries if each.outcome is OutcomeKind.UNCONFIRMED]):
+        store.settle(unconfirmed)
+
+    succeeded, retries = [], []
     for result, row in zip(results, rows, strict=True):
         if result.kind is OutcomeKind.SUCCESS:
             succeeded.append(row.message_id)
@@ -49,22 +54,23 @@ def write(results: Sequence[Result]) -> None:
         else:
             result.cause = None  # Without a store, an exhausted message stays in its queue.
             retries.append(_build_retry(result))
-        is_unknown = result.kind is OutcomeKind.UNCONFIRMED or result.cause is Cause.WORKER_LOST
-        if row.dead_letter_id and (is_unknown or result.kind in (OutcomeKind.SUCCESS, OutcomeKind.DELAYED)):
-            recovery_attempts.append(
-                RecoveryAttempt(
-                    dead_letter_id=row.dead_letter_id,
-                    source=lease.queue.source,
-                    cycle=row.cycle,
-                    outcome=OutcomeKind.UNCONFIRMED if is_unknown else result.kind,
-                    due_in=result.delay,
-                    skip_reason=result.skip_reason,
-                )
-            )
     lease.record(succeeded=succeeded, retries=retries, stream_ids=stream_ids)
     write_log(results)
-    if store and recovery_attempts:
-        store.settle(recovery_attempts)
+    if store and (others := [each for each in recoveries if each.outcome is not OutcomeKind.UNCONFIRMED]):
+        store.settle(others)
+
+
+def _describe_recovery(result: Result) -> RecoveryAttempt:
+    row = result.delivery.row
+    assert row.dead_letter_id is not None
+    return RecoveryAttempt(
+        dead_letter_id=row.dead_letter_id,
+        source=result.delivery.lease.queue.source,
+        cycle=row.cycle,
+        outcome=OutcomeKind.UNCONFIRMED if result.cause is Cause.WORKER_LOST else result.kind,
+        due_in=result.delay,
+        skip_reason=result.skip_reason,
+    )
 
 
 def save(results: list[Result]) -> list[Result]:

@@ -111,7 +111,7 @@ def claim(
             results.append(_end(delivery, message))
             continue
         if expired_by_id[delivery.row.message_id]:
-            results.append(_end(delivery, EXPIRED_MESSAGE, is_claimed=True))
+            results.append(_end(delivery, EXPIRED_MESSAGE, cause=Cause.WORKER_LOST))
             continue
         metadata = json.loads(letter.metadata)
         recoveries.append(
@@ -163,7 +163,8 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
         elif outcome == "refused":
             results.append(_end(delivery, failure.message))
         elif states[row.message_id].created_at < cutoff:
-            results.append(_end(delivery, f"The message was not published within {max_wait:,.0f} seconds: {error}"))
+            message = f"The message was not published within {max_wait:,.0f} seconds: {error}"
+            results.append(_end(delivery, message, cause=Cause.ATTEMPTS_EXHAUSTED))
         else:
             results.append(Result(delivery, OutcomeKind.RELEASED, row.attempts, failure=failure, delay=RELEASE_DELAY))
     record.write(results)
@@ -247,22 +248,22 @@ def _end_rows(rows: QuerySet[Any], limit: int | None = None, *, reason: str = RE
         if delivery.row.message_id not in claim_ids:
             results.append(Result(delivery, OutcomeKind.SUCCESS, delivery.row.attempts))
         elif claim_ids[delivery.row.message_id]:
-            results.append(_end(delivery, EXPIRED_MESSAGE, is_claimed=True))
+            results.append(_end(delivery, EXPIRED_MESSAGE, cause=Cause.WORKER_LOST))
         else:
             results.append(_end(delivery, reason))
     record.write(results)
     return len(message_ids)
 
 
-def _end(delivery: Delivery, message: str, *, is_claimed: bool = False) -> Result:
-    """Return the result that reopens a letter. It gets a warning if any claim may have published the message."""
+def _end(delivery: Delivery, message: str, *, cause: Cause = Cause.TERMINAL) -> Result:
+    """Return the result that ends a recovery. Its outcome is unknown if any claim may have published the message."""
     row = delivery.row
-    may_be_sent = is_claimed or attempts_used(row.attempts, row.delays, row.releases) > 0
+    may_be_sent = cause is Cause.WORKER_LOST or attempts_used(row.attempts, row.delays, row.releases) > 0
     return Result(
         delivery,
         OutcomeKind.UNCONFIRMED if may_be_sent else OutcomeKind.TERMINAL,
         row.attempts + 1,
-        cause=Cause.TERMINAL,
+        cause=cause,
         reason=FailureReason.TRANSPORT_EXCEPTION,
         failure=Failure(message=message),
     )

@@ -72,7 +72,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     letter.masked_view = mask_letter(copy(letter))  # The copy keeps the original error.
     letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
     if letter.refusal:
-        letter.origin["refusal"]["text"] = letter.masked_view.secrets.hide(letter.refusal)
+        letter.refused_token.refusal_text = letter.masked_view.secrets.hide(letter.refusal)
     return cast(DeadLetter, letter)
 
 

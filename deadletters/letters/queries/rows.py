@@ -21,6 +21,7 @@ LIST_FIELDS = (
     "message_type",
     "failure_reason",
     "source_reason",
+    "hold_reason",
     "cause",
     "origin",
     "error_line",

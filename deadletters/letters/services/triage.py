@@ -17,14 +17,14 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
-from deadletters.core import permissions
+from deadletters.core import permissions, transitions
 from deadletters.core.exceptions import StaleChange, field_error
+from deadletters.core.transitions import RecoverResult
 from deadletters.core.wakeups import wake_scheduler
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_COLUMNS, Action, get_differences
 from deadletters.letters.forms import LetterTriageForm
-from deadletters.letters.services import transitions
 from deadletters.letters.services.changes import ChangeSet
-from deadletters.letters.services.transitions import RecoverResult
+from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, Event
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 from deadletters.policies.decisions import apply_policies
 from queues import wakeups
@@ -38,6 +38,7 @@ _ACTION_BY_DISPOSITION: Mapping[object, str] = {
     if "operator_disposition" in action.values
 }
 """The first action in the table that sets each disposition."""
+_EVENT_BY_STATUS = {OPEN: Event.RELEASE, HELD: Event.HOLD, GIVEN_UP: Event.GIVE_UP}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -216,7 +217,7 @@ def find_refused_retries(letters: Sequence[DeadLetter], values: Mapping[str, Any
     """Return the ids of the letters for which `values` would request a retry that their warnings prevent."""
     if values.get("operator_disposition") != Disposition.RETRY_NOW:
         return set()
-    sql = "SELECT id FROM unnest(%s::uuid[]) AS id WHERE cardinality(deadletters_get_warnings(id)) > 0"
+    sql = "SELECT id FROM unnest(%s::uuid[]) AS id WHERE deadletters_get_warning_restriction(id) IS NOT NULL"
     return {letter_id for (letter_id,) in fetch_all(sql, [[letter.pk for letter in letters]])}
 
 
@@ -235,25 +236,36 @@ def save_values(
             is_reopened = "recovery_status" in differences and letter.recovery_status in ACTIONS["reopen"].statuses
             ids_by_columns[tuple(differences), is_reopened].append(letter.pk)
 
-    is_retry = values.get("operator_disposition") == Disposition.RETRY_NOW
     for (columns, is_reopened), ids in ids_by_columns.items():
         updates = {name: changes[ids[0]].after[name] for name in columns}
         if updates.keys() & {"operator_disposition", "recovery_status"}:
-            updates["next_recovery_at"] = Now() if is_retry else None  # `apply_policies` schedules an open letter.
-            if values.get("operator_disposition") == Disposition.NONE:
-                updates["decided_at"] = Now()
-            if is_reopened:
-                _copy_group_holds(ids)
-            else:
-                updates["held_by_group"] = None  # The decision replaces a hold from the letter's group.
+            updates |= _get_decision_columns(values, is_reopened=is_reopened)
+        if is_reopened:
+            _copy_group_holds(ids)
         DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
         if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
             transitions.unblock_streams(ids)
     apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
-    if changes and is_retry:
+    if values.get("recovery_status") in (HELD, GIVEN_UP):
+        transitions.cancel_recoveries(DeadLetter.objects.filter(pk__in=[letter.pk for letter in letters]))
+    if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
         wake_scheduler()
     record_changes("triage", changes, actor, reason)
     return changes
+
+
+def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> dict[str, Any]:
+    """Return the columns that change together with a letter's status or disposition."""
+    disposition = values.get("operator_disposition")
+    # `apply_policies` schedules any other open letter.
+    columns: dict[str, Any] = {"next_recovery_at": Now() if disposition == Disposition.RETRY_NOW else None}
+    if disposition == Disposition.NONE:
+        columns["decided_at"] = Now()
+    if "recovery_status" in values:
+        columns["last_event"] = Event.REOPEN if is_reopened else _EVENT_BY_STATUS[values["recovery_status"]]
+    if not is_reopened:
+        columns["held_by_group"] = None  # The decision replaces a hold from the letter's group.
+    return columns
 
 
 def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, reason: str) -> None:

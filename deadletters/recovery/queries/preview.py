@@ -25,7 +25,11 @@ coalesce((SELECT nullif(destination, '') FROM deadletters_recovery_runs WHERE ru
 """
 SIGNATURE_SQL = "jsonb_build_array(source_table, message_type, metadata -> 'parameters')::text"
 # A refusal that is newer than the snapshot has changed its letter, and the operator may not have seen it.
-IS_REFUSED_SQL = f"l.origin #>> '{{refusal, code}}' = '{SIGNATURE_CHANGED}' AND l.row_version = items.row_version"
+SIGNATURE_REFUSAL_SQL = f"""
+CASE WHEN l.recoveries_total > 0 AND l.row_version = items.row_version THEN (
+     SELECT t.refusal_text FROM deadletters_get_refusal(l.dead_letter_id) t
+      WHERE t.refusal_code = '{SIGNATURE_CHANGED}')
+END"""  # noqa: S608 - built from constants
 
 
 @dataclass(frozen=True)
@@ -58,10 +62,11 @@ class AgeSummary:
 
 @dataclass(frozen=True)
 class Unsendable:
-    """The number of letters that would be skipped because they changed after the snapshot, or are on hold."""
+    """The number of letters that would be skipped as changed since the snapshot, held, or in flight elsewhere."""
 
     changed: int
     held: int
+    in_flight: int
 
 
 @dataclass(frozen=True)
@@ -153,7 +158,7 @@ def count_by_refused_signature(run_id: UUID) -> dict[str, int]:
     """Count the letters with each source, task and parameter names for which a worker has refused one of them."""
     sql = f"""
         SELECT {SIGNATURE_SQL}, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         GROUP BY 1 HAVING bool_or({IS_REFUSED_SQL})
+         GROUP BY 1 HAVING count({SIGNATURE_REFUSAL_SQL}) > 0
     """  # noqa: S608 - built from constants
     return dict(query_items(sql, run_id))
 
@@ -161,11 +166,20 @@ def count_by_refused_signature(run_id: UUID) -> dict[str, int]:
 def count_unsendable(run_id: UUID) -> Unsendable:
     """Count the letters that would be skipped if the run started now."""
     sql = f"""
-        SELECT count(*) FILTER (WHERE is_changed) AS changed, count(*) FILTER (WHERE NOT is_changed AND is_held) AS held
-          FROM (SELECT (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) AS is_changed,
-                       l.operator_disposition = {Disposition.HOLD_INDEFINITELY}
-                       OR (l.recovery_status = {RecoveryStatus.HELD}
-                           AND l.source_reason = 'recovery_logged_error') AS is_held
-                  FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id)) letters
+        SELECT count(*) FILTER (WHERE rejection NOT IN ('held', 'in_flight')) AS changed,
+               count(*) FILTER (WHERE rejection = 'held') AS held,
+               count(*) FILTER (WHERE rejection = 'in_flight') AS in_flight
+          FROM (SELECT CASE
+                       WHEN (l.cycle, l.row_version) IS DISTINCT FROM (i.cycle, i.row_version) THEN 'changed'
+                       -- The condition saves the calls for most letters.
+                       WHEN l.recovery_status <> {RecoveryStatus.PENDING} OR deadletters_may_have_warnings(l)
+                            OR l.operator_disposition <> {Disposition.NONE}
+                            OR EXISTS (SELECT FROM deadletters_policy_update_jobs WHERE group_id IS NOT NULL)
+                       THEN (SELECT r.rejection FROM unnest(ARRAY[true, false]) AS include_held,
+                                    deadletters_get_rejection(
+                                        l.dead_letter_id, NULL, NULL, include_held, now(), 'manual', NULL, now()) r
+                              WHERE r.rejection IS NOT NULL LIMIT 1)
+                       END AS rejection
+                  FROM items i LEFT JOIN wh_dead_letters l USING (dead_letter_id) OFFSET 0) letters
     """  # noqa: S608 - built from constants
     return Unsendable(**query_items(sql, run_id)[0]._asdict())

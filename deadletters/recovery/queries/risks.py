@@ -22,7 +22,7 @@ from deadletters.models import RecoveryRun, RecoveryStatus, SourceWorker
 from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import (
     DESTINATION_SQL,
-    IS_REFUSED_SQL,
+    SIGNATURE_REFUSAL_SQL,
     ErrorCount,
     TypeCount,
     count_by_refused_signature,
@@ -119,7 +119,7 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
     sql = f"""
         SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked',
                deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope),
-               CASE WHEN {IS_REFUSED_SQL} THEN l.origin #>> '{{refusal, text}}' END, count(*)
+               {SIGNATURE_REFUSAL_SQL}, count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          GROUP BY 1, 2, 3, 4 ORDER BY 5, 1, 4
     """  # noqa: S608 - built from constants

@@ -32,7 +32,7 @@ from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Occurrence
 from deadletters.payloads.letters import MaskedLetter, mask_letter
-from deadletters.recovery.queries.next_retry import get_next_retry
+from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
@@ -186,7 +186,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "contents": contents,
         "task": describe_task(letter.message_type, contents),
         "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
-        "next_retry": get_next_retry(letter, now=now),
+        "wait": get_wait(letter, now=now),
         "stream": streams.get_stream_context(letter),
         "stream_name": queries.get_stream_name(letter),
         "group_others": counts.count_similar_letters(letter),

@@ -10,8 +10,8 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import connection, transaction
 
+from deadletters.core.transitions import recover
 from deadletters.groups import rollup
-from deadletters.letters.services.transitions import recover
 from deadletters.models import (
     DeadLetter,
     FailureGroup,

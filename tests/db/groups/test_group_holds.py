@@ -10,9 +10,10 @@ from django.utils import timezone
 from deadletters.groups import refingerprint, rollup
 from deadletters.groups import services as group_services
 from deadletters.letters import services
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
 from deadletters.policies import apply, queries
-from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.decisions import decide
 from deadletters.policies.queries import PolicyScope
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter

@@ -7,8 +7,8 @@ from django.core.exceptions import ValidationError
 from django.db import transaction
 
 from deadletters.core.exceptions import StaleChange
+from deadletters.core.transitions import RecoverResult, recover
 from deadletters.filters.selection import Letters
-from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetterPayload, RecoveryItem, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_run

@@ -6,10 +6,10 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
+from deadletters.core.transitions import RecoverResult, recover
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing, timeline
 from deadletters.letters.queries.detail import get_letter
-from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterPayload, RecoveryStatus
 from queues import Terminal, deduplication, handles, send
 from tests.support.draining import drain

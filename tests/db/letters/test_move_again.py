@@ -9,7 +9,7 @@ import pytest
 from django.db import IntegrityError, connection, transaction
 
 from deadletters.common.failures.failure import Failure
-from deadletters.letters.services.transitions import recover
+from deadletters.core.transitions import recover
 from deadletters.letters.store import Store
 from deadletters.models import DeadLetter, DeadLetterSubject, Occurrence
 from queues.core.dead_letters import FailedMessage

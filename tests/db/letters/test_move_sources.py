@@ -6,7 +6,7 @@ import uuid
 import pytest
 from django.db import IntegrityError, transaction
 
-from deadletters.letters.services.transitions import RecoverResult, recover
+from deadletters.core.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, DeadLetterSubject, RecoveryStatus
 from tests.support.rows import (
     BODY,

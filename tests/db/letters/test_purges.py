@@ -8,11 +8,11 @@ from django.core.exceptions import PermissionDenied, ValidationError
 from django.db import connection, transaction
 
 from deadletters.core.exceptions import StaleChange, error_field
+from deadletters.core.transitions import recover
 from deadletters.filters.selection import Letters
 from deadletters.groups import rollup
 from deadletters.letters import services
 from deadletters.letters.services.purge import MAX_PURGED, SKIP_REASONS
-from deadletters.letters.services.transitions import recover
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,

@@ -5,10 +5,10 @@ import uuid
 import pytest
 from django.db import connection, transaction
 
+from deadletters.core.transitions import RecoverResult, recover
 from deadletters.filters import LetterFilter
 from deadletters.letters.queries import listing
 from deadletters.letters.queries.rows import LIST_FIELDS
-from deadletters.letters.services.transitions import RecoverResult, recover
 from deadletters.models import DeadLetter, FailureGroup, GroupFingerprint
 from queues import NewMessage, send, send_many
 from queues.core.sources import Queue

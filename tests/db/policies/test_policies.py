@@ -5,8 +5,9 @@ from uuid import UUID
 
 import pytest
 
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, Disposition, RecoveryPolicy, RecoveryStatus
-from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.decisions import decide
 from queues.core.outcomes import Cause, FailureReason
 from tests.support.factories import NOON, create_letter
 

@@ -8,9 +8,10 @@ import pytest
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.remote.services import add_source, remove_source
 from deadletters.errors import fingerprints
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, OperatorAction, RecoveryPolicy, RecoveryStatus
 from deadletters.policies import apply
-from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.decisions import decide
 from deadletters.policies.simulate import Effect, PolicyChange, apply_change, simulate
 from queues.core.outcomes import FailureReason
 from queues.db import fetch_all

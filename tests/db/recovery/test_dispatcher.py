@@ -7,10 +7,10 @@ import pytest
 from django.db.models import F
 
 from deadletters.audit.log import Actor
+from deadletters.core.transitions import RecoverResult
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.services import recover
-from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import (
     DeadLetter,
     FailureGroup,

@@ -8,9 +8,10 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryStatus, RunKind
 from deadletters.recovery import probes, scheduler
-from deadletters.recovery.queries.next_retry import RetryState, get_next_retry
+from deadletters.recovery.queries.letter_waits import get_wait
 from queues import handles, send
 from queues.core.outcomes import Cause
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
@@ -92,7 +93,7 @@ def test_bad_letters_are_set_aside_although_good_ones_keep_ending_the_wait(servi
 
     assert max(service.calls[name] for name in bad) <= 12
     assert service.done == good
-    assert [get_next_retry(letter, now=timezone.now()).state for letter in get_held()] == [RetryState.EXHAUSTED] * 12
+    assert [get_wait(letter, now=timezone.now()).decision for letter in get_held()] == [Decision.EXHAUSTED] * 12
     assert RecoveryItem.objects.filter(reason="kept_failing").exists()
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from deadletters.core.transitions import RecoverResult
 from deadletters.filters.selection import Letters
 from deadletters.letters.services import recover
-from deadletters.letters.services.transitions import RecoverResult
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
 from deadletters.recovery.queries import runs

@@ -6,6 +6,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.groups import rollup
+from deadletters.lifecycle import MAX_HANDLER_RECOVERIES
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus
 from deadletters.recovery import builds, missing_handlers
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -51,7 +52,7 @@ def test_letter_is_recovered_once(source):
         (DeadLetter, {"recovery_status": RecoveryStatus.HELD}),
         (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}),
         (DeadLetter, {"muted_until": TOMORROW}),
-        (DeadLetter, {"recovery_attempts": missing_handlers.MAX_RECOVERIES}),
+        (DeadLetter, {"recovery_attempts": MAX_HANDLER_RECOVERIES}),
         (FailureGroup, {"operator_disposition": Disposition.HOLD_INDEFINITELY, "held_at": timezone.now()}),
         (FailureGroup, {"muted_until_generation": "future-build"}),
         (FailureGroup, {"muted_until": TOMORROW}),

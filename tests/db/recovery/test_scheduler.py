@@ -24,7 +24,7 @@ from deadletters.models import (
 from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
-from deadletters.recovery.queries.next_retry import get_next_retry
+from deadletters.recovery.queries.letter_waits import get_wait
 from queues.core.registry import handles
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.draining import drain
@@ -194,7 +194,7 @@ def test_no_retry_is_predicted_while_the_group_is_muted_without_an_end():
     rollup.roll_up()
     FailureGroup.objects.update(muted_until=UNTIL_UNMUTED)
 
-    assert get_next_retry(letter, now=timezone.now()).state == "muted"
+    assert get_wait(letter, now=timezone.now()).decision == "muted"
 
 
 def test_letter_inherits_a_group_hold():

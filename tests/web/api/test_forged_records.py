@@ -19,9 +19,10 @@ from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
 from deadletters.letters import services
 from deadletters.letters.services import bulk
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, FailureGroup, RecoveryPolicy, RecoveryStatus, SourceToken
 from deadletters.policies.apply import process_updates
-from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.decisions import decide
 from deadletters.policies.simulate import Effect, PolicyChange, apply_change, simulate
 from deadletters.recovery import builds
 from deadletters.recovery.preview import build_preview
@@ -132,7 +133,7 @@ def test_linked_task_is_shown_and_needs_a_policy(worker, signed_in, lea):
     page = signed_in(lea).get(letter.get_absolute_url())
     assert "billing.refund on payments" in get_text(page, "#linked-tasks")
     assert select(page, "[data-manual]")
-    assert select(page, "[data-retry=linked_task]")
+    assert select(page, "[data-wait=linked_task]")
     assert recover_by_policy(letter) == "linked_task"
 
     change = PolicyChange(before=None, after=allow("billing.*"))

@@ -7,8 +7,9 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
+from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryStatus
-from deadletters.policies.decisions import Decision, decide
+from deadletters.policies.decisions import decide
 from queues.db import fetch_value
 from queues.models import OutboxMessage
 from tests.support.factories import create_user

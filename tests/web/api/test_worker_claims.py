@@ -13,6 +13,7 @@ from django.utils import timezone
 from deadletters.connectors.remote import claims, services
 from deadletters.filters import LetterFilter
 from deadletters.filters.selection import Matching
+from deadletters.lifecycle import OUTCOME_TIMEOUT
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryStatus
 from deadletters.operations.queries.depth import get_depth
 from deadletters.recovery import timeouts
@@ -58,7 +59,7 @@ def recover(letter: DeadLetter) -> DeadLetter:
 def get_state(letter: DeadLetter) -> tuple[int, bool]:
     """Return the letter's status, and whether it has a warning."""
     letter.refresh_from_db()
-    return letter.recovery_status, bool(fetch_all("SELECT deadletters_get_warnings(%s)", [letter.pk])[0][0])
+    return letter.recovery_status, bool(letter.get_warnings())
 
 
 def test_recovery_is_claimed_acknowledged_and_confirmed(worker):
@@ -269,7 +270,7 @@ def test_recovery_times_out_and_warns_only_if_a_worker_had_it(worker, letter, is
     if is_claimed:
         worker.claim()
     pass_time(LEASE)
-    DeadLetter.objects.update(last_recovery_at=timezone.now() - timeouts.UNCLAIMED_AFTER - timedelta(minutes=1))
+    DeadLetter.objects.update(last_recovery_at=timezone.now() - OUTCOME_TIMEOUT - timedelta(minutes=1))
 
     timeouts.sweep()
 

@@ -194,7 +194,7 @@ def test_envelope_without_event_data_is_shown_whole(page):
     ],
 )
 def test_next_retry_is_explained(page, fields, state):
-    assert select_one(open_letter(page, create_letter(**fields)), "[data-retry]")["data-retry"] == state
+    assert select_one(open_letter(page, create_letter(**fields)), "[data-wait]")["data-wait"] == state
 
 
 def test_next_retry_names_the_policy(page):
@@ -202,7 +202,7 @@ def test_next_retry_names_the_policy(page):
 
     for message_type, name in (("billing.charge", "Never billing"), ("mail.send", "any other reason")):
         response = open_letter(page, create_letter(message_type=message_type, next_recovery_at=NOON))
-        assert name in select_one(response, "[data-retry] [data-policy]").get_text()
+        assert name in select_one(response, "[data-wait] [data-policy]").get_text()
     requested = create_letter(operator_disposition=Disposition.RETRY_NOW)
     assert not select(open_letter(page, requested), "[data-policy]")
 
@@ -212,7 +212,7 @@ def test_scheduled_retry_shows_its_time(page, field):
     due_at = timezone.now() + timedelta(hours=3)
     letter = create_letter(**{"next_recovery_at": NOON, field: due_at})
 
-    assert select_one(open_letter(page, letter), "[data-retry] time")["datetime"] == due_at.isoformat()
+    assert select_one(open_letter(page, letter), "[data-wait] time")["datetime"] == due_at.isoformat()
 
 
 def test_held_group_prevents_the_next_retry(page):
@@ -220,7 +220,7 @@ def test_held_group_prevents_the_next_retry(page):
     rollup.roll_up()
     FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=NOON)
 
-    assert select(open_letter(page, letter), "[data-retry=group_held]")
+    assert select(open_letter(page, letter), "[data-wait=group_held]")
 
 
 def test_letter_waiting_in_a_run_links_to_it(page):
@@ -229,7 +229,7 @@ def test_letter_waiting_in_a_run_links_to_it(page):
 
     response = open_letter(page, letter)
 
-    assert select(response, "[data-retry=in_run]")
+    assert select(response, "[data-wait=in_run]")
     assert select_one(response, "#runs a")["href"] == get_url("run_detail", run)
 
 

@@ -13,6 +13,7 @@ from deadletters.filters.selection import Letters
 from deadletters.groups import refingerprint
 from deadletters.letters import services
 from deadletters.letters.services.bulk import bulk_triage
+from deadletters.lifecycle import Decision
 from deadletters.models import (
     DeadLetter,
     FailureGroup,
@@ -27,7 +28,7 @@ from deadletters.recovery import services as run_services
 from deadletters.recovery import snapshot, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.queries import build_retries
-from deadletters.recovery.queries.next_retry import RetryState, get_next_retry
+from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.web.recovery import views as run_views
 from queues import Terminal, circuits
 from queues.core.exceptions import NotReady
@@ -128,7 +129,7 @@ def test_only_a_letter_without_warnings_is_recovered_automatically(memory, opera
     Generation.objects.create(service="shop", build="b-2")
     letter.refresh_from_db()
 
-    assert (get_next_retry(letter, now=timezone.now()).state != RetryState.HAS_WARNINGS) == is_automatic
+    assert (get_wait(letter, now=timezone.now()).decision != Decision.HAS_WARNINGS) == is_automatic
     assert bool(build_retries.build_retry_groups("b-2", None, 10)[0]) == is_automatic
     DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))
     scan()

@@ -8,7 +8,7 @@ from django.core.exceptions import ValidationError
 
 from deadletters.common.tokens import format_token
 from deadletters.connectors.receipts import confirm_recovery
-from deadletters.letters.services.transitions import recover
+from deadletters.core.transitions import recover
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryStatus, RecoveryToken
 from deadletters.operations import services
 from queues import Terminal, handles, send

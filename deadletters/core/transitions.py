@@ -1,14 +1,18 @@
-"""Wrappers for the SQL that recovers a letter, checks its call and unblocks its stream.
+"""Wrappers for the SQL that changes a letter's status, checks its call and unblocks its stream.
 
 Their locks last until the caller's transaction ends. They do not check permissions or write audit entries.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
+from typing import NamedTuple
 from uuid import UUID
 
+from deadletters.core.wakeups import wake_dispatcher
+from deadletters.lifecycle import RECOVERING, Decision, Event
 from deadletters.models import ItemState, RecoveryItem, RunState
-from queues.db import execute, fetch_value
+from deadletters.models.letters import DeadLetterQuerySet
+from queues.db import execute, fetch_value, uuid_array
 
 
 class RecoverResult(StrEnum):
@@ -26,6 +30,36 @@ class RecoverResult(StrEnum):
     SAME_CALL_RUNNING = "same_call_running"  # A run is sending an identical call.
     BROKEN = "broken"  # The stored row cannot be inserted into its queue.
     LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
+
+
+class Cancellation(NamedTuple):
+    """The letters whose recoveries were withdrawn, and those whose messages may already have been sent."""
+
+    withdrawn: frozenset[UUID] = frozenset()
+    too_late: frozenset[UUID] = frozenset()
+
+
+def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: Decision | None = None) -> list[UUID]:
+    """Apply an event to those of the locked letters whose status allows it, and return their ids."""
+    arguments = [uuid_array(list(dead_letter_ids)), str(event), hold_reason and str(hold_reason)]
+    return list(fetch_value("SELECT deadletters_apply_event(%s::uuid[], %s, clock_timestamp(), %s)", arguments))
+
+
+def cancel_recoveries(letters: DeadLetterQuerySet) -> Cancellation:
+    """Lock the recovering letters, and withdraw each recovery that is still in its queue. See `sql/withdraw.sql`."""
+    recovering = list(letters.filter(recovery_status=RECOVERING).locked().values_list("pk", flat=True))
+    if not recovering:
+        return Cancellation()
+    withdrawn = withdraw_cancelled(apply_event(recovering, Event.CANCEL))
+    return Cancellation(withdrawn, frozenset(recovering) - withdrawn)
+
+
+def withdraw_cancelled(dead_letter_ids: Sequence[UUID]) -> frozenset[UUID]:
+    """Withdraw the cancelled recoveries of locked letters whose messages are in their queues. Return the ids."""
+    withdrawn = fetch_value("SELECT deadletters_withdraw_cancelled(%s::uuid[])", [uuid_array(dead_letter_ids)])
+    if withdrawn:
+        wake_dispatcher()
+    return frozenset(withdrawn)
 
 
 def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:

@@ -1,0 +1,264 @@
+"""The lifecycle of a letter: its transitions, the classes of its warnings, and the reasons for which it waits.
+
+These tables are rendered into `sql/lifecycle.sql`, which enforces them, and into `docs/reference/lifecycle.md`.
+"""
+
+from collections.abc import Mapping
+from datetime import timedelta
+from enum import StrEnum
+from typing import Any, NamedTuple, Self
+
+from django.utils.translation import gettext_lazy as _
+
+from deadletters.common.failures.warnings import WarningCode
+from deadletters.models import RecoveryStatus
+
+OPEN, RECOVERING, HELD = RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD
+RECOVERED, GIVEN_UP = RecoveryStatus.RECOVERED, RecoveryStatus.PERMANENTLY_FAILED
+REDELIVERED = RecoveryStatus.REDELIVERED
+UNRESOLVED = (OPEN, RECOVERING, HELD)
+
+OUTCOME_TIMEOUT = timedelta(hours=1)
+"""How long a message that is due may go without an outcome. A run has its own timeout, which comes first."""
+MAX_HANDLER_RECOVERIES = 3
+"""Automatic recoveries, per build, of a letter that had no handler. A worker may keep appearing and disappearing."""
+
+
+class Event(StrEnum):
+    """The cause of a transition, which is stored in `DeadLetter.last_event`."""
+
+    FAIL = "fail"
+    SEND = "send"
+    HOLD = "hold"
+    RELEASE = "release"
+    GIVE_UP = "give_up"
+    CANCEL = "cancel"
+    WITHDRAW = "withdraw"
+    RETRY = "retry"
+    REFUSE = "refuse"
+    TIME_OUT = "time_out"
+    SKIP = "skip"
+    REDELIVER = "redeliver"
+    DISCARD = "discard"
+    SUCCEED = "succeed"
+    REOPEN = "reopen"
+
+
+class Transition(NamedTuple):
+    """A change of status. A letter that has a hold becomes Held instead of Open."""
+
+    event: Event
+    from_statuses: tuple[RecoveryStatus, ...]
+    to_status: RecoveryStatus
+    description: str
+
+
+TRANSITIONS = (
+    Transition(Event.FAIL, tuple(RecoveryStatus), OPEN, "The message has failed."),
+    Transition(Event.SEND, (OPEN, HELD), RECOVERING, "A person, a policy or a build retry starts a recovery."),
+    Transition(Event.HOLD, (OPEN, HELD), HELD, "The letter gets a hold."),
+    Transition(Event.RELEASE, (OPEN, HELD), OPEN, "A hold ends, or a person asks for a retry."),
+    Transition(
+        Event.GIVE_UP, (OPEN, HELD, GIVEN_UP), GIVEN_UP, "A person or a policy gives up, or a run closes a duplicate."
+    ),
+    Transition(Event.CANCEL, (RECOVERING,), RECOVERING, "Give up, Hold or Stop asks for the recovery to be withdrawn."),
+    Transition(
+        Event.WITHDRAW,
+        (RECOVERING,),
+        OPEN,
+        "The message has not left its queue, and is taken back: it is cancelled, blocked, unclaimed or undeliverable.",
+    ),
+    Transition(Event.RETRY, (HELD,), RECOVERING, "A recovery that had timed out reports that it is still retrying."),
+    Transition(Event.REFUSE, (*UNRESOLVED, REDELIVERED), HELD, "A worker, broker or connector refuses the recovery."),
+    Transition(Event.TIME_OUT, (RECOVERING,), HELD, "The recovery may have been sent, and has no outcome."),
+    Transition(Event.SKIP, UNRESOLVED, HELD, "A perspective skips the recovered event."),
+    Transition(
+        Event.REDELIVER,
+        (*UNRESOLVED, GIVEN_UP),
+        REDELIVERED,
+        "A source without receipts accepts the message, a run accepts a logged error, "
+        "or a task that seemed dead retries.",
+    ),
+    Transition(Event.DISCARD, (*UNRESOLVED, REDELIVERED), GIVEN_UP, "A task that seemed dead is revoked or ignored."),
+    Transition(
+        Event.SUCCEED,
+        (*UNRESOLVED, GIVEN_UP, REDELIVERED),
+        RECOVERED,
+        "The handler succeeds, a receipt arrives, or another delivery of the same call succeeds.",
+    ),
+    Transition(Event.REOPEN, (GIVEN_UP, REDELIVERED), OPEN, "A person reopens the letter."),
+    Transition(Event.REOPEN, (RECOVERED,), HELD, "A person reopens the letter, and gives a reason."),
+)
+
+
+def get_statuses(*events: Event) -> tuple[RecoveryStatus, ...]:
+    """Return the statuses in which any of the events can happen."""
+    return tuple(sorted({status for row in TRANSITIONS if row.event in events for status in row.from_statuses}))
+
+
+class WarningClass(StrEnum):
+    """The effect of a warning, strictest first. The strictest class among a letter's warnings decides."""
+
+    WAIT = "wait"  # Blocks automation and runs. A person can still recover the single letter.
+    PERSON = "person"  # Blocks automation, and a person must acknowledge it.
+    REPEAT = "repeat"  # The same, but the only risk is that the task runs twice.
+    NOTICE = "notice"  # Blocks nothing.
+
+
+class WarningRule(NamedTuple):
+    """The class of a warning, and the other class that it has after `OUTCOME_TIMEOUT` or in a source with receipts."""
+
+    warning_class: WarningClass
+    meaning: str
+    ends_with: str = ""
+    after_timeout: WarningClass | None = None
+    with_receipts: WarningClass | None = None
+
+
+WARNING_RULES: Mapping[WarningCode, WarningRule] = {
+    WarningCode.MAY_NOT_RETURN: WarningRule(
+        WarningClass.PERSON, "Another failure may not come back as a letter.", with_receipts=WarningClass.NOTICE
+    ),
+    WarningCode.MAY_HAVE_RUN: WarningRule(
+        WarningClass.REPEAT,
+        "The task may have done some or all of its work.",
+        "If a worker seemed dead, the outcome of that delivery.",
+    ),
+    WarningCode.MAY_BE_RUNNING: WarningRule(
+        WarningClass.WAIT,
+        "The worker went silent, and may still be running the task.",
+        "The outcome of that delivery.",
+        after_timeout=WarningClass.REPEAT,
+    ),
+    WarningCode.IN_FLIGHT: WarningRule(
+        WarningClass.WAIT,
+        "The broker may still have the message.",
+        "That message's final outcome, or its copy in a dead-letter queue.",
+        after_timeout=WarningClass.PERSON,
+    ),
+    WarningCode.DONE_BEFORE: WarningRule(WarningClass.PERSON, "The work has been done once."),
+    WarningCode.HAS_COPY: WarningRule(WarningClass.PERSON, "Another message or letter may do the same work."),
+    WarningCode.WORKFLOW: WarningRule(WarningClass.PERSON, "A recovery cannot restore the task's whole workflow."),
+    WarningCode.ROUTE: WarningRule(
+        WarningClass.PERSON, "The queue where the message failed is uncertain.", "Confirming one queue."
+    ),
+    WarningCode.OTHER: WarningRule(WarningClass.PERSON, "Any other warning, including one with an unknown code."),
+}
+
+
+class Decision(StrEnum):
+    """Why a letter waits (`reason`), and what ends the wait (`way_out`). `deadletters_decide` chooses the member."""
+
+    reason: Any
+    way_out: Any
+
+    def __new__(cls, value: str, reason: Any = "", way_out: Any = "") -> Self:
+        member = str.__new__(cls, value)
+        member._value_ = value
+        member.reason, member.way_out = reason, way_out
+        return member
+
+    # Open, and recovered without a person.
+    DUE = "due", _("An automatic retry is due."), _("It starts with the scheduler's next scan.")
+    REQUESTED = "requested", _("An operator has asked for a retry."), _("It starts with the scheduler's next scan.")
+    SCHEDULED = "scheduled", _("An automatic retry is scheduled."), _("It starts when the cooldown has passed.")
+    IN_RUN = "in_run", _("The letter is part of a recovery run."), _("The run sends it in its turn.")
+    SUSPENDED = (
+        "suspended",
+        _("Automatic retries are suspended, because recovered letters keep failing."),
+        _("They continue when the suspension ends."),
+    )
+    MUTED = "muted", _("The letter or its group is muted."), _("Automatic retries continue when the mute ends.")
+    AWAITS_BUILD = (
+        "awaits_build",
+        _("A mute or a fix names a build."),
+        _("Automatic retries continue when that build is deployed."),
+    )
+    AWAITS_GROUP = (
+        "awaits_group",
+        _("The letter's group is not known yet."),
+        _("Its policy applies once a worker has grouped it."),
+    )
+    AWAITS_HANDLER = (
+        "awaits_handler",
+        _("No worker had a handler for this message type."),
+        _("It is retried automatically when a worker has one."),
+    )
+
+    # Open, and left to a person.
+    MANUAL = (
+        "manual",
+        _("No automatic policy covers this failure."),
+        _("Recover the letter, or add an automatic policy."),
+    )
+    IN_FLIGHT = (
+        "in_flight",
+        _("Another delivery may still do the work, so policies and runs skip the letter."),
+        _("Wait for its outcome, or recover this letter by itself."),
+    )
+    HAS_WARNINGS = "has_warnings", _("A warning prevents automatic retries."), _("Read it, then recover or give up.")
+    LINKED_TASK = (
+        "linked_task",
+        _("A linked task has no automatic policy."),
+        _("Add one for each linked task, or recover the letter."),
+    )
+    NO_RETRIES_LEFT = "no_retries_left", _("No automatic retries are left."), _("Recover or give up the letter.")
+    UNSCHEDULED = (
+        "unscheduled",
+        _("The letter was written without a time for its retry."),
+        _("Recover the letter, or hold and release it to apply its policy."),
+    )
+    UNSUPPORTED = (
+        "unsupported",
+        _("The letter has no queue to go to."),
+        _("Choose a destination if its source allows that, or give up."),
+    )
+
+    # Held.
+    HELD = "held", _("An operator holds the letter."), _("Release or recover it.")
+    GROUP_HELD = "group_held", _("The letter's group is held."), _("Release the group or the letter.")
+    RESTORED = (
+        "restored",
+        _("The database was restored, so the work may have been done since the backup."),
+        _("Check that, then release or give up the letter."),
+    )
+    INSPECT = (
+        "inspect",
+        _("It is unclear whether the work has been done."),
+        _("Read the letter's history, then recover or give up."),
+    )
+    REFUSED = "refused", _("The recovery was refused."), _("Remove the cause, then release or recover the letter.")
+    NEEDS_BUILD = (
+        "needs_build",
+        _("The worker's build cannot run the task."),
+        _("Deploying a new build releases the letter."),
+    )
+    NO_OUTCOME = (
+        "no_outcome",
+        _("The recovery may have been sent, but no outcome has arrived."),
+        _("A late outcome ends the hold. Otherwise check whether the work was done, then recover or give up."),
+    )
+    EXHAUSTED = (
+        "exhausted",
+        _("The policy has used all its retries, or all its time to wait."),
+        _("Recover the letter, or mark its group as fixed in a build."),
+    )
+
+    # Neither open nor held.
+    RECOVERING = "recovering", _("The recovery has started."), _("It ends with an outcome or a timeout.")
+    GIVEN_UP = "given_up", _("The letter is closed without a recovery."), _("Reopen it to recover it.")
+    INACTIVE = "inactive"  # Recovered or redelivered, so it does not wait.
+
+
+HOLD_REASONS = (
+    Decision.RESTORED,
+    Decision.INSPECT,
+    Decision.REFUSED,
+    Decision.NEEDS_BUILD,
+    Decision.NO_OUTCOME,
+    Decision.EXHAUSTED,
+)
+"""The values of `DeadLetter.hold_reason`. Of two that apply, a letter keeps the one that comes first here."""
+
+NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
+"""The codes of the workers' refusals that a deploy can end. Any other holds the letter as `refused`."""

@@ -1,0 +1,68 @@
+-- The warnings of a letter. lifecycle.py gives each code its class. These functions take no locks.
+
+-- Returns false for a letter that certainly has no warnings. PostgreSQL inlines it, which saves a call for most letters.
+CREATE FUNCTION deadletters_may_have_warnings(p_letter wh_dead_letters) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT (p_letter.warnings IS NOT NULL OR p_letter.recoveries_total > 0 OR p_letter.reopened_at IS NOT NULL
+            OR p_letter.source_reason = 'task_interrupted' OR p_letter.origin ? 'warnings') IS TRUE
+$$;
+
+-- Returns whether the message of a token may have reached its consumer, who has not reported on it.
+CREATE FUNCTION deadletters_awaits_outcome(p_token deadletters_recovery_tokens) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT p_token.sent_at IS NOT NULL AND num_nonnulls(p_token.confirmed_at, p_token.failed_at, p_token.refused_at) = 0
+$$;
+
+-- Returns a letter's stored warnings, and those that follow from its earlier attempts.
+--
+-- waits_until: for the class 'wait', when the warning gets another class.
+CREATE FUNCTION deadletters_get_warnings(p_letter uuid, p_now timestamptz DEFAULT statement_timestamp())
+RETURNS TABLE (code text, warning_class text, text text, waits_until timestamptz) LANGUAGE plpgsql STABLE{{by_key}} AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    SELECT coalesce(rule.code, 'other'),
+           coalesce(CASE WHEN (w.since + {{outcome_timeout}} > p_now) IS NOT TRUE THEN rule.after_timeout END,
+                    CASE WHEN w.has_receipts THEN rule.with_receipts END, rule.warning_class, 'person'),
+           w.text,
+           CASE WHEN rule.warning_class = 'wait' AND w.since + {{outcome_timeout}} > p_now
+                THEN w.since + {{outcome_timeout}} END
+      FROM wh_dead_letters l
+     CROSS JOIN LATERAL (
+           SELECT bool_or(t.confirmed_at IS NOT NULL) AS has_succeeded,
+                  max(t.sent_at) FILTER (WHERE deadletters_awaits_outcome(t)) AS awaited_since
+             FROM deadletters_recovery_tokens t
+            WHERE t.dead_letter_id = l.dead_letter_id
+              AND l.recovery_status NOT IN ({{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.RECOVERED}})) t
+     CROSS JOIN LATERAL (
+           SELECT * FROM jsonb_to_recordset(l.warnings) AS w(code text, text text, since timestamptz, has_receipts boolean)
+           UNION ALL
+           -- A process of version 0.2.0 has written these.
+           SELECT 'other', sentence, NULL, NULL FROM jsonb_array_elements_text(l.origin -> 'warnings') AS sentence
+           UNION ALL
+           SELECT 'other', 'An attempt was interrupted, and its outcome is unknown. It may have done some or all of its work.',
+                  NULL, NULL
+            WHERE l.origin IS NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
+              AND (l.source_reason = 'task_interrupted' OR EXISTS (
+                   SELECT FROM deadletters_occurrences o
+                    WHERE o.dead_letter_id = l.dead_letter_id AND o.source_reason = 'task_interrupted' OFFSET 0))
+           UNION ALL
+           SELECT 'done_before', 'An earlier attempt ended without an error. Recovering the letter may repeat its work.', NULL, NULL
+            WHERE t.has_succeeded OR l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
+           UNION ALL
+           SELECT 'in_flight', 'An earlier recovery was sent, and its outcome is unknown. The work may already have been done.',
+                  t.awaited_since, NULL
+            WHERE t.awaited_since IS NOT NULL) w
+      LEFT JOIN LATERAL (
+           SELECT * FROM (VALUES {{warning_rules}}) AS rule(code, warning_class, after_timeout, with_receipts)
+            WHERE rule.code = w.code LIMIT 1) rule ON true
+     WHERE l.dead_letter_id = p_letter;
+END $$;
+
+-- Returns how a letter's warnings restrict its recovery: 'in_flight' blocks automation and runs, 'has_warnings' blocks
+-- automation and needs an acknowledgement, and NULL blocks nothing.
+CREATE FUNCTION deadletters_get_warning_restriction(p_letter uuid, p_now timestamptz DEFAULT statement_timestamp())
+RETURNS text LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN (SELECT CASE WHEN bool_or(w.warning_class = 'wait') THEN 'in_flight'
+                        WHEN bool_or(w.warning_class <> 'notice') THEN 'has_warnings' END
+              FROM deadletters_get_warnings(p_letter, p_now) w);
+END $$;

@@ -1,0 +1,97 @@
+-- Take back recoveries whose messages are still in their queues. The caller of each function has locked the letters.
+
+-- Returns a letter's requeued message, from whichever queue has it.
+--
+-- is_idle: no drainer or worker has the message, and none has lost it. One that was lost may yet be handled.
+CREATE FUNCTION deadletters_queued_message(p_letter uuid)
+RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, is_idle boolean) LANGUAGE sql STABLE AS $$
+    SELECT * FROM deadletters_queued_message_wh_inbox(p_letter)
+    UNION ALL
+    SELECT * FROM deadletters_queued_message_wh_outbox(p_letter)
+    UNION ALL
+    SELECT * FROM deadletters_queued_message_wh_perspective_events(p_letter)
+$$;
+
+-- Returns those of the recovering letters whose message certainly does nothing more once it is deleted.
+CREATE FUNCTION deadletters_find_unsent(p_letters uuid[]) RETURNS uuid[] LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT l.dead_letter_id
+          FROM wh_dead_letters l
+         CROSS JOIN LATERAL (SELECT * FROM deadletters_queued_message(l.dead_letter_id) LIMIT 1) m
+          LEFT JOIN LATERAL deadletters_get_token(l.dead_letter_id, m.cycle) t ON true
+         WHERE l.dead_letter_id = ANY (p_letters) AND (l.recovery_status = {{RecoveryStatus.RECOVERING}}) IS TRUE
+           AND m.is_idle AND num_nonnulls(t.sent_at, t.failed_at, t.confirmed_at, t.refused_at) = 0);
+END $$;
+
+-- Deletes the unleased messages of letters from all queues, and returns the ids of those letters.
+CREATE FUNCTION deadletters_delete_messages(p_letters uuid[], p_now timestamptz) RETURNS uuid[] LANGUAGE sql STRICT AS $$
+    SELECT deadletters_delete_messages_wh_inbox(p_letters, p_now) || deadletters_delete_messages_wh_outbox(p_letters, p_now)
+           || deadletters_delete_messages_wh_perspective_events(p_letters, p_now)
+$$;
+
+-- Withdraws the recoveries of deadletters_find_unsent, and returns the ids of their letters.
+--
+-- Each letter gets back its hold, its automatic recovery and its build retry. A message that was waiting between two
+-- attempts has used those, and stays in the letter's history.
+--
+-- p_reason: the ItemReason with which their run items are skipped.
+-- Locks: streams, messages, then occurrences and items.
+CREATE FUNCTION deadletters_withdraw_unsent(p_letters uuid[], p_now timestamptz, p_reason text DEFAULT 'changed')
+RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_letters uuid[] := deadletters_find_unsent(p_letters);
+    v_tried uuid[];
+    v_untried uuid[];
+BEGIN
+    IF cardinality(v_letters) = 0 THEN
+        RETURN v_letters;
+    END IF;
+    v_tried := ARRAY(SELECT id FROM unnest(v_letters) AS id
+                      WHERE (SELECT max(m.attempts) FROM deadletters_queued_message(id) m) > 0);
+    v_letters := deadletters_delete_messages(v_letters, p_now);
+    v_untried := ARRAY(SELECT unnest(v_letters) EXCEPT SELECT unnest(v_tried));
+    v_tried := ARRAY(SELECT unnest(v_letters) INTERSECT SELECT unnest(v_tried));
+
+    UPDATE wh_dead_letters l
+       SET recoveries_total = greatest(l.recoveries_total - 1, 0), current_item_id = NULL,
+           recovery_attempts = greatest(l.recovery_attempts - (
+               SELECT count(*) FROM deadletters_occurrences o
+                WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count AND o.is_recovery_counted), 0),
+           retried_on_generations = array_remove(l.retried_on_generations, (
+               SELECT r.generation FROM deadletters_recovery_runs r
+                WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)))
+     WHERE l.dead_letter_id = ANY (v_untried);
+    UPDATE wh_dead_letters l SET cycle = l.cycle + 1 WHERE l.dead_letter_id = ANY (v_tried);
+
+    -- An occurrence that has had an earlier recovery keeps the record of one, for a late outcome.
+    UPDATE deadletters_occurrences o SET recovery_sent_at = NULL, recovery_actor = NULL, recovery_item_id = NULL,
+                                         outcome = NULL, recovery_ended_at = NULL
+     WHERE o.id = ANY (deadletters_latest_occurrences(v_untried))
+       AND NOT EXISTS (SELECT FROM deadletters_recovery_tokens t
+                        WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
+                          AND num_nonnulls(t.sent_at, t.failed_at, t.refusal_code) > 0 OFFSET 0);
+    UPDATE deadletters_occurrences o SET outcome = 'withdrawn', recovery_ended_at = p_now
+     WHERE o.id = ANY (deadletters_latest_occurrences(v_letters)) AND o.recovery_sent_at IS NOT NULL;
+    UPDATE deadletters_recovery_items
+       SET state = 'skipped', reason = p_reason, sent_at = NULL, delayed_until = NULL, ended_at = p_now
+     WHERE dead_letter_id = ANY (v_letters) AND (state = 'sent') IS TRUE;
+
+    PERFORM deadletters_apply_event(v_letters, 'withdraw', p_now);
+    -- A policy would otherwise send the letter again with its next scan.
+    UPDATE wh_dead_letters l SET next_recovery_at = p_now + interval '30 minutes'
+     WHERE l.dead_letter_id = ANY (v_letters) AND (l.next_recovery_at < p_now + interval '30 minutes') IS TRUE;
+    RETURN v_letters;
+END $$;
+
+-- Withdraws those of the recoveries that have been cancelled, and returns the ids of their letters.
+--
+-- A cancellation that comes too late still applies if the message returns to its queue, for example because a worker
+-- could not publish it. Locks: as deadletters_withdraw_unsent.
+CREATE FUNCTION deadletters_withdraw_cancelled(p_letters uuid[], p_now timestamptz DEFAULT clock_timestamp())
+RETURNS uuid[] LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    RETURN deadletters_withdraw_unsent(ARRAY(
+        SELECT l.dead_letter_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (p_letters) AND l.last_event = 'cancel'
+    ), p_now, 'withdrawn');
+END $$;
