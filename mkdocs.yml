@@ -101,6 +101,7 @@ nav:
       - reference/commands.md
       - reference/checks.md
       - reference/connectors.md
+      - reference/lifecycle.md
       - reference/sql.md
       - reference/glossary.md
   - Explanation:

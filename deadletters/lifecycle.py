@@ -240,7 +240,7 @@ class Decision(StrEnum):
     )
     EXHAUSTED = (
         "exhausted",
-        _("The policy has used all its retries, or all its time to wait."),
+        _("The policy allows no further retry."),
         _("Recover the letter, or mark its group as fixed in a build."),
     )
 

@@ -11,6 +11,7 @@ import queues
 from deadletters.conf import Conf
 from deadletters.models import DeadLetter
 from queues.conf import QueueSettings
+from tests.support import lifecycle_reference
 
 ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs" / "reference"
@@ -41,6 +42,10 @@ def test_every_public_name_is_documented() -> None:
     documented = re.findall(r"^::: queues\.(\w+)$", (REFERENCE / "api.md").read_text(), re.MULTILINE)
 
     assert sorted(documented) == sorted(queues.__all__)
+
+
+def test_lifecycle_reference_shows_the_current_tables() -> None:
+    assert lifecycle_reference.PAGE.read_text() == lifecycle_reference.render_page()
 
 
 def test_documented_make_targets_exist() -> None:

@@ -1,11 +1,13 @@
 """Recovery tokens, and the truth of a letter whatever the order of its receipts and failures."""
 
+from dataclasses import replace
 from datetime import timedelta
 from itertools import permutations
 from uuid import uuid4
 
 import pytest
 from django.db import connection
+from django.db.models import F
 from django.db.models.functions import Now
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
@@ -20,6 +22,7 @@ from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
 from deadletters.letters import services
 from deadletters.letters.services.edit import edit_payload
+from deadletters.lifecycle import OUTCOME_TIMEOUT
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryStatus, RecoveryToken
 from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -34,6 +37,7 @@ from tests.support.draining import drain
 from tests.support.runs import SINGLE_BATCH, OrderHandler, dead_letter_messages, item_counts, reason_counts, start_run
 
 OPEN, HELD, RECOVERED = RecoveryStatus.PENDING, RecoveryStatus.HELD, RecoveryStatus.RECOVERED
+WITH_HELD = replace(SINGLE_BATCH, include_held=True)
 BODY = b'{"order_id":42}'
 
 
@@ -53,13 +57,14 @@ def worker(db, settings):
 
 def send_in_run(connector, user):
     """Recover all letters in a run. Return its id and the last token."""
-    run_id = start_run(user, plan=SINGLE_BATCH)
+    run_id = start_run(user, plan=WITH_HELD)
     dispatch_runs(AMPLE_SECONDS)
     drain("wh_outbox")
     return run_id, connector.redelivered[-1].token
 
 
 def time_out():
+    RecoveryToken.objects.update(sent_at=F("sent_at") - OUTCOME_TIMEOUT)
     RecoveryItem.objects.filter(state="sent").update(deadline_at=Now() - timedelta(hours=1))
     timeouts.sweep()
 
@@ -242,7 +247,7 @@ def test_late_receipt_stops_a_second_recovery_that_has_not_been_sent(worker, ope
     worker.add()
     first_run, token = send_in_run(worker, operator)
     time_out()
-    second_run = start_run(operator)
+    second_run = start_run(operator, plan=WITH_HELD)
     dispatch_runs(AMPLE_SECONDS)
 
     confirm_recovery(token)
@@ -285,7 +290,7 @@ def test_late_failure_belongs_to_the_recovery_of_its_token(worker, operator, is_
     worker.add()
     first_run, _ = send_in_run(worker, operator)
     time_out()
-    second_run = start_run(operator)
+    second_run = start_run(operator, plan=WITH_HELD)
     dispatch_runs(AMPLE_SECONDS)
     if is_sent:
         drain("wh_outbox")
@@ -367,7 +372,7 @@ def test_unconfirmed_publish_is_not_repeated(worker, operator, is_receipt_early)
     Destination.objects.all().delete()
     drain("wh_outbox")
 
-    assert (get_state(), len(worker.redelivered)) == ((RECOVERED, 0) if is_receipt_early else (OPEN, 1), 1)
+    assert (get_state(), len(worker.redelivered)) == ((RECOVERED, 0) if is_receipt_early else (HELD, 1), 1)
     assert confirm_recovery(worker.redelivered[0].token) == letter.pk
 
 

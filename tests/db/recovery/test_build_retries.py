@@ -127,7 +127,7 @@ def test_terminal_failure_is_retried_only_when_marked_fixed(errors, deploy):
 @pytest.mark.parametrize("status", [RecoveryStatus.PENDING, RecoveryStatus.HELD])
 def test_exhausted_letter_is_retried(errors, deploy, status):
     dead_letter_messages(1)
-    DeadLetter.objects.update(recovery_attempts=99, recovery_status=status)
+    DeadLetter.objects.update(recovery_attempts=99, recovery_status=status, hold_reason="exhausted" if status else None)
     errors["all"] = None
 
     deploy(NEW)

@@ -67,7 +67,9 @@ def test_build_retry_follows_the_policy_for_the_type(group):
 
 LATER, BEFORE = timezone.now() + timedelta(days=1), timezone.now() - timedelta(days=1)
 LETTERS = {
-    "held by its policy": ({"status": RecoveryStatus.HELD}, True),
+    "held by its policy": ({"status": RecoveryStatus.HELD, "hold_reason": "exhausted"}, True),
+    "held without an outcome": ({"status": RecoveryStatus.HELD, "hold_reason": "no_outcome"}, False),
+    "held without a reason": ({"status": RecoveryStatus.HELD}, False),
     "held by an operator": (
         {"status": RecoveryStatus.HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY},
         False,

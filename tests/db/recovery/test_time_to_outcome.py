@@ -59,18 +59,18 @@ def test_undrained_single_recovery_times_out(work):
 
     assert timeouts.sweep() == 1
 
-    assert (DeadLetter.objects.get().recovery_status, work.rows()) == (RecoveryStatus.HELD, [])
+    assert (DeadLetter.objects.get().recovery_status, work.rows()) == (RecoveryStatus.PENDING, [])
     assert Occurrence.objects.get().outcome == RecoveryOutcome.TIMED_OUT
     recover(letter_id, "ann")
     work.drain()
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
 
 
-def test_undrained_run_letter_is_held_after_its_item_times_out(work, operator):
+def test_undrained_run_letter_is_open_again_after_its_item_times_out(work, operator):
     start_run(operator, Letters(ids=[move_with_sql(work.put(), source=work.source)]))
     dispatch_runs(AMPLE_SECONDS)
 
-    for status in (RecoveryStatus.RECOVERING, RecoveryStatus.HELD):
+    for status in (RecoveryStatus.RECOVERING, RecoveryStatus.PENDING):
         advance_two_hours()
         assert timeouts.sweep() == 1
         assert DeadLetter.objects.get().recovery_status == status

@@ -234,7 +234,7 @@ def test_tasks_that_end_without_an_error_are_not_left_waiting(deploy):
         RecoveryStatus.RECOVERED
     ] * 2
     letter = project.recover(revoked)
-    assert (letter.recovery_status, letter.refusal_code) == (RecoveryStatus.PENDING, "revoked")
+    assert (letter.recovery_status, letter.refusal_code) == (RecoveryStatus.HELD, "revoked")
     letter = project.recover(ignored)
     assert (letter.recovery_status, "raised Ignore" in letter.error_text) == (RecoveryStatus.PENDING, True)
     assert letter.origin["warnings"]

@@ -274,7 +274,7 @@ def test_a_task_of_another_broker_is_refused_until_that_broker_is_named_as_an_al
         letter = recover_and_drain(letter, lea)
 
         address = describe_broker(celery.app)
-    assert (letter.recovery_status, celery.take_redelivered()) == (RecoveryStatus.PENDING, [])
+    assert (letter.recovery_status, celery.take_redelivered()) == (RecoveryStatus.HELD, [])
     assert address in letter.refusal
 
     connect(celery, broker_aliases=[address])

@@ -479,7 +479,7 @@ def test_fields_of_a_newer_dashboard_are_ignored_and_a_foreign_queue_is_refused(
     service.step()
     service.step()
 
-    letter = DeadLetter.objects.get(recovery_status=RecoveryStatus.PENDING)
+    letter = DeadLetter.objects.get(recovery_status=RecoveryStatus.HELD)
     assert 'does not consume the queue "payroll"' in letter.refusal
     assert service.consume() == []
 

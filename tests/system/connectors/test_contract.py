@@ -132,7 +132,7 @@ def test_refused_redelivery_reopens_the_letter_with_the_reason(source, lea):
 
     recover_and_drain(letter, lea)
 
-    assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 1)
+    assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.HELD, 1)
     assert getattr(source, "queue", "work_rows") in letter.refusal
 
 

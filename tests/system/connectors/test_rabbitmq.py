@@ -201,7 +201,7 @@ def test_nothing_is_sent_if_a_new_queue_has_the_name_of_the_routing_key(broker, 
     letter = import_letter(broker)
     queue = broker.queue("new")
 
-    assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.PENDING
+    assert recover_and_drain(letter, lea).recovery_status == RecoveryStatus.HELD
     assert (broker.count(queue), broker.count(broker.work)) == (0, 0)
 
     choose_destination(dead_letter_id=letter.pk, user=lea, destination=broker.work)
@@ -575,7 +575,7 @@ def test_refused_messages_reopen_their_letters_and_do_not_block_others(broker, l
     recover_all(lea)
     drain("wh_outbox")
 
-    assert DeadLetter.objects.exclude(recovery_status=RecoveryStatus.PENDING).get() == healthy
+    assert DeadLetter.objects.exclude(recovery_status=RecoveryStatus.HELD).get() == healthy
     assert "invalid expiration" in DeadLetter.objects.get(pk=bad_property.pk).refusal
     assert broker.count(broker.work) == 1
 
@@ -588,7 +588,7 @@ def test_message_that_is_too_large_reopens_its_letter_with_the_reason(broker, le
 
     recover_and_drain(letter, lea)
 
-    assert (letter.recovery_status, "max size" in letter.refusal) == (RecoveryStatus.PENDING, True)
+    assert (letter.recovery_status, "max size" in letter.refusal) == (RecoveryStatus.HELD, True)
 
 
 def test_redelivery_waits_while_the_broker_is_unreachable(broker, connect, lea):
@@ -620,7 +620,7 @@ def test_documented_permissions_are_enough_and_missing_ones_are_reported(broker,
     broker.node.control("set_permissions", user, "^$", "^$", "^$")
     get_connector("source").close()
     letter = recover_and_drain(DeadLetter.objects.get(), lea)
-    assert (letter.recovery_status, "ACCESS_REFUSED" in letter.refusal) == (RecoveryStatus.PENDING, True)
+    assert (letter.recovery_status, "ACCESS_REFUSED" in letter.refusal) == (RecoveryStatus.HELD, True)
 
 
 @on_both_versions

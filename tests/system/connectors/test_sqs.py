@@ -133,7 +133,7 @@ def test_refused_message_reopens_its_letter_with_the_reason(sqs, lea):
 
     letter = recover_and_drain(import_from_source()[0], lea)
 
-    assert (letter.recovery_status, "1024" in letter.refusal) == (RecoveryStatus.PENDING, True)
+    assert (letter.recovery_status, "1024" in letter.refusal) == (RecoveryStatus.HELD, True)
 
 
 @pytest.mark.slow

@@ -154,7 +154,7 @@ def test_token_cannot_be_derived_from_a_letter(api, reporter, webhook, letter):
 
 @pytest.mark.parametrize(
     ("status", "expected"),
-    [(307, RecoveryStatus.PENDING), (400, RecoveryStatus.PENDING), (500, RecoveryStatus.RECOVERING)],
+    [(307, RecoveryStatus.HELD), (400, RecoveryStatus.HELD), (500, RecoveryStatus.RECOVERING)],
 )
 def test_only_server_errors_are_retried(webhook, redeliver, status, expected):
     webhook.status = status

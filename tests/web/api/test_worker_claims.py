@@ -209,7 +209,7 @@ def test_released_recovery_is_offered_again_until_it_has_waited_too_long(worker,
 
     worker.send(acknowledgement(worker.claim()[0], "released", error="The broker is down."))
 
-    assert get_state(letter)[0] != RecoveryStatus.RECOVERING
+    assert get_state(letter) == (RecoveryStatus.PENDING, False)
     assert "The broker is down." in letter.refusal
 
 
@@ -274,7 +274,7 @@ def test_recovery_times_out_and_warns_only_if_a_worker_had_it(worker, letter, is
 
     timeouts.sweep()
 
-    assert get_state(letter) == (RecoveryStatus.HELD, is_claimed)
+    assert get_state(letter) == (RecoveryStatus.HELD if is_claimed else RecoveryStatus.PENDING, is_claimed)
 
 
 def test_late_receipt_counts_for_a_canary_whose_claim_has_expired(worker, colleague, operator):

@@ -15,6 +15,7 @@ from deadletters.payloads import json_display
 from queues.core.outcomes import FailureReason
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.html import HTMX, get_text, select, select_one
+from tests.support.scheduling import create_grouped_letter
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -182,26 +183,26 @@ def test_envelope_without_event_data_is_shown_whole(page):
         ({"next_recovery_at": NOON}, "due"),
         ({"next_recovery_at": NOON, "muted_until_generation": "build-9"}, "awaits_build"),
         ({"next_recovery_at": NOON, "recovery_attempts": 1}, "exhausted"),
-        ({"status": RecoveryStatus.HELD, "recovery_attempts": 1}, "exhausted"),
+        ({"status": RecoveryStatus.HELD, "hold_reason": "exhausted"}, "exhausted"),
         ({"status": RecoveryStatus.HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held"),
         ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "given_up"),
         ({"cause": "terminal"}, "manual"),
-        ({"cause": "terminal", "operator_disposition": Disposition.RETRY_NOW}, "due"),
-        ({"failure_reason": FailureReason.VALIDATION_ERROR}, "manual"),
-        ({"failure_reason": FailureReason.VALIDATION_ERROR, "status": RecoveryStatus.HELD}, "manual"),
+        ({"cause": "terminal", "operator_disposition": Disposition.RETRY_NOW}, "requested"),
+        ({"failure_reason": FailureReason.VALIDATION_ERROR}, "exhausted"),
+        ({"status": RecoveryStatus.HELD}, "inspect"),
         ({"cause": "no_handler"}, "awaits_handler"),
         ({"source_table": "elsewhere"}, "unsupported"),
     ],
 )
 def test_next_retry_is_explained(page, fields, state):
-    assert select_one(open_letter(page, create_letter(**fields)), "[data-wait]")["data-wait"] == state
+    assert select_one(open_letter(page, create_grouped_letter(**fields)), "[data-wait]")["data-wait"] == state
 
 
 def test_next_retry_names_the_policy(page):
     RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", is_automatic=False)
 
     for message_type, name in (("billing.charge", "Never billing"), ("mail.send", "any other reason")):
-        response = open_letter(page, create_letter(message_type=message_type, next_recovery_at=NOON))
+        response = open_letter(page, create_grouped_letter(message_type=message_type, next_recovery_at=NOON))
         assert name in select_one(response, "[data-wait] [data-policy]").get_text()
     requested = create_letter(operator_disposition=Disposition.RETRY_NOW)
     assert not select(open_letter(page, requested), "[data-policy]")
@@ -210,7 +211,7 @@ def test_next_retry_names_the_policy(page):
 @pytest.mark.parametrize("field", ["next_recovery_at", "muted_until"])
 def test_scheduled_retry_shows_its_time(page, field):
     due_at = timezone.now() + timedelta(hours=3)
-    letter = create_letter(**{"next_recovery_at": NOON, field: due_at})
+    letter = create_grouped_letter(**{"next_recovery_at": NOON, field: due_at})
 
     assert select_one(open_letter(page, letter), "[data-wait] time")["datetime"] == due_at.isoformat()
 

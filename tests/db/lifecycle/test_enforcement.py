@@ -1,0 +1,109 @@
+"""The database enforces the table of transitions, and every hold has a reason."""
+
+from dataclasses import replace
+from itertools import product
+
+import pytest
+from django.db import IntegrityError, transaction
+from django.utils import timezone
+
+from deadletters.core.transitions import apply_event
+from deadletters.filters.selection import Letters
+from deadletters.groups import refingerprint
+from deadletters.groups.services import change_group
+from deadletters.letters import services
+from deadletters.lifecycle import GIVEN_UP, HELD, HOLD_REASONS, OPEN, RECOVERED, RECOVERING, TRANSITIONS, Event
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
+from deadletters.policies.apply import process_updates
+from deadletters.recovery import services as run_services
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.queries.preview import count_unsendable
+from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
+from tests.support.factories import create_letter
+from tests.support.runs import SINGLE_BATCH, dead_letter_messages, item_counts, reason_counts, start_run
+from tests.support.scheduling import refreshed
+
+pytestmark = pytest.mark.django_db
+
+
+def is_accepted(letter, **values):
+    try:
+        with transaction.atomic():
+            DeadLetter.objects.filter(pk=letter.pk).update(recovered_at=timezone.now(), **values)
+            transaction.set_rollback(True)
+    except IntegrityError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("status", RecoveryStatus)
+def test_only_listed_transitions_are_accepted(status):
+    letter = create_letter(status=status)
+    listed = {(row.event, row.to_status) for row in TRANSITIONS if status in row.from_statuses}
+    listed |= {(event, HELD) for event, target in listed if target == OPEN}
+    listed |= {(None, target) for _, target in listed}  # Other systems name no event.
+    changes = set(product([None, "unknown", *Event], set(RecoveryStatus) - {status}))
+
+    accepted = {(event, new) for event, new in changes if is_accepted(letter, last_event=event, recovery_status=new)}
+
+    assert accepted == listed & changes
+
+
+def test_illegal_transition_names_itself_and_changes_no_letter_of_its_statement():
+    letters = [create_letter(), create_letter(status=RECOVERED)]
+
+    with pytest.raises(IntegrityError, match="from RECOVERED to RECOVERING by send"), transaction.atomic():
+        DeadLetter.objects.update(recovery_status=RECOVERING, last_event=Event.SEND)
+
+    assert [refreshed(letter).recovery_status for letter in letters] == [OPEN, RECOVERED]
+
+
+def test_event_leaves_out_the_letters_whose_status_does_not_allow_it():
+    letters = [create_letter(), create_letter(status=RECOVERED)]
+
+    assert apply_event([letter.pk for letter in letters], Event.GIVE_UP) == [letters[0].pk]
+    assert [refreshed(letter).recovery_status for letter in letters] == [GIVEN_UP, RECOVERED]
+
+
+@pytest.fixture(params=HOLD_REASONS)
+def held(request, shop):
+    dead_letter_messages(1)
+    apply_event([DeadLetter.objects.get().pk], Event.HOLD, request.param)
+    return DeadLetter.objects.get(hold_reason=request.param)
+
+
+def test_run_sends_a_held_letter_only_if_told_to(held, operator):
+    scope = Letters(ids=[held.pk])
+    assert count_unsendable(run_services.prepare(user=operator, scope=scope)).held == 1
+
+    plain = start_run(operator, scope)
+    dispatch_runs(AMPLE_SECONDS)
+    including = start_run(operator, scope, replace(SINGLE_BATCH, include_held=True))
+    dispatch_runs(AMPLE_SECONDS)
+
+    assert (reason_counts(plain), item_counts(including)) == ({"held": 1}, {"sent": 1})
+
+
+def test_hold_outlasts_the_release_of_its_group_but_not_its_own(held, operator):
+    refingerprint.update_groups()
+    for disposition in (Disposition.HOLD_INDEFINITELY, Disposition.NONE):
+        changes = {"operator_disposition": disposition}
+        change_group(group_id=FailureGroup.objects.get().pk, user=operator, changes=changes)
+        process_updates(seconds=AMPLE_SECONDS)
+    shown = APIClient("Operators").get(f"letters/{held.pk}/").json()
+    assert (shown["status"], shown["hold_reason"], shown["wait"]["code"]) == (
+        "held",
+        held.hold_reason,
+        held.hold_reason,
+    )
+
+    services.change_letter(dead_letter_id=held.pk, user=operator, action="release")
+
+    assert (refreshed(held).recovery_status, held.hold_reason) == (OPEN, None)
+
+
+def test_plain_sql_that_opens_a_letter_ends_its_hold(held):
+    DeadLetter.objects.update(recovery_status=OPEN)
+
+    assert refreshed(held).hold_reason is None
