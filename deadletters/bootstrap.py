@@ -22,7 +22,13 @@ from queues.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")
 DEFAULT_CHANNEL = "default"
-DEFAULT_ALERTS = (AlertKind.NEW_GROUP, AlertKind.REGRESSION, AlertKind.RUN_STOPPED, AlertKind.CONNECTOR_SILENT)
+DEFAULT_ALERTS = (
+    AlertKind.NEW_GROUP,
+    AlertKind.REGRESSION,
+    AlertKind.LETTERS_HELD,
+    AlertKind.RUN_STOPPED,
+    AlertKind.CONNECTOR_SILENT,
+)
 
 
 def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:

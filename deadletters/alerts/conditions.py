@@ -28,11 +28,12 @@ from deadletters.conf import conf
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.errors.fingerprints import VERSION
-from deadletters.groups.queries import group_types, sources
+from deadletters.groups.queries import group_types, holds, sources
 from deadletters.groups.queries.group_types import GroupType
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.letters.descriptions import described
 from deadletters.letters.queries.sources import get_filter_value
+from deadletters.lifecycle import Decision
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -131,13 +132,12 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 
 def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     cutoff = now - timedelta(minutes=rule.minutes)
+    yield from _find_holds(rule, now, f"Held, and older than {rule.minutes:,} min", Q(dead_lettered_at__lt=cutoff))
     fingerprint = OuterRef("fingerprint")
     old = (
-        _get_letters(rule)
+        _get_unmuted_letters(rule, now)
         .filter(error_fingerprint__range=(fingerprint, fingerprint), error_fingerprint_version=OuterRef("version"))
         .filter(recovery_status=RecoveryStatus.PENDING, dead_lettered_at__lt=cutoff)
-        .filter(Q(muted_until_generation=None) | Q(_HAS_DEPLOYED))
-        .exclude(muted_until__gt=now)
     )
     # Only the index by fingerprint fits this range and ordering. With an equality or with Exists, the planner may
     # read the letters of all groups for each group.
@@ -156,12 +156,31 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         yield _describe_group(rule, group, waiting or types, f"Open for more than {rule.minutes:,} min")
 
 
+def find_held_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    return _find_holds(rule, now, "Letters held", Q())
+
+
+def _find_holds(rule: AlertRule, now: datetime, label: str, condition: Q) -> Iterator[Finding]:
+    # A letter without an event has been held since before an upgrade.
+    letters = _get_unmuted_letters(rule, now).filter(condition, last_event__isnull=False)
+    group_holds = holds.find_unattended(letters.exclude(message_type=ALERT_MESSAGE_TYPE), rule.source, now=now)
+    by_group = {hold.group_id: hold for hold in group_holds}
+    for group, types in _list_types(rule, _get_groups(rule, now).filter(pk__in=list(by_group))):
+        hold = by_group[group.pk]
+        held = [each for each in types if (each.name, each.source) == (hold.message_type, hold.source)]
+        decision = Decision(hold.reason)
+        finding = _describe_group(rule, group, held or types, label)
+        yield replace(finding, detail=f"{decision.reason} {decision.way_out}\n{finding.detail}")
+
+
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
+    """A run that has paused itself counts too, because it sends nothing more without a person."""
+    has_stopped = Q(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
     alert_letters = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), message_type=ALERT_MESSAGE_TYPE)
     items = RecoveryItem.objects.filter(run=OuterRef("pk"))
     runs = (
         sources.get_runs(rule.source or None)
-        .filter(state=RunState.STOPPED, finished_at__gte=_get_window_start(rule, now))
+        .filter(has_stopped | Q(state=RunState.PAUSED) & ~Q(pause_reason=""))
         .exclude(stop_reason=StopReason.BY_USER)
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
@@ -171,9 +190,9 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         if rule.message_type and not any(_matches_type(rule, name) for name in names):
             continue
         yield Finding(
-            key=str(run.pk),
-            summary="A recovery run has stopped",
-            detail=run.stop_message,
+            key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
+            summary="A recovery run has paused" if run.pause_reason else "A recovery run has stopped",
+            detail=run.pause_message or run.stop_message,
             path=run.get_absolute_url(),
             sources=run.sources or (),
         )
@@ -229,6 +248,7 @@ CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
     AlertKind.REGRESSION: find_regressions,
     AlertKind.SPIKE: find_spikes,
     AlertKind.OLD_LETTER: find_old_letters,
+    AlertKind.LETTERS_HELD: find_held_letters,
     AlertKind.RUN_STOPPED: find_stopped_runs,
     AlertKind.WORKER_SILENT: find_silent_workers,
     AlertKind.CONNECTOR_SILENT: find_silent_connectors,
@@ -248,6 +268,10 @@ def add_source(path: str, rule: AlertRule) -> str:
 def _get_letters(rule: AlertRule) -> QuerySet[DeadLetter]:
     letters = group_types.select_letters(rule.source)
     return letters.filter(type_key__startswith=rule.message_type) if rule.message_type else letters
+
+
+def _get_unmuted_letters(rule: AlertRule, now: datetime) -> QuerySet[DeadLetter]:
+    return _get_letters(rule).filter(Q(muted_until_generation=None) | Q(_HAS_DEPLOYED)).exclude(muted_until__gt=now)
 
 
 def _get_window_start(rule: AlertRule, now: datetime) -> datetime:

@@ -1,6 +1,6 @@
 """Check alert rules, and notify once about each finding."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 
 from django.db import transaction
@@ -25,7 +25,12 @@ MAX_SEPARATE = 5
 """If one check of a rule finds more than this, it sends one summary instead of a notification for each."""
 REARM_AFTER = timedelta(minutes=15)
 """How long a condition must be false before it can alert again. This keeps a borderline value from flapping."""
-EVENT_KINDS = (AlertKind.NEW_GROUP, AlertKind.REGRESSION, AlertKind.RUN_STOPPED)
+REARM_AFTER_BY_KIND: Mapping[str, timedelta] = {
+    AlertKind.NEW_GROUP: EVENT_WINDOW,
+    AlertKind.REGRESSION: EVENT_WINDOW,
+    AlertKind.RUN_STOPPED: EVENT_WINDOW,
+    AlertKind.LETTERS_HELD: timedelta(0),  # A hold lasts, so one that began soon after another would never be reported.
+}
 
 Sender = Callable[[str, Notification], None]
 
@@ -59,7 +64,7 @@ def _check_rule(rule: AlertRule, send: Sender) -> int:
     current = rule.alerts.filter(key__in=findings)
     reported = set(current.values_list("key", flat=True))
     current.update(last_seen_at=now)
-    rule.alerts.filter(last_seen_at__lt=now - (EVENT_WINDOW if rule.kind in EVENT_KINDS else REARM_AFTER)).delete()
+    rule.alerts.filter(last_seen_at__lt=now - REARM_AFTER_BY_KIND.get(rule.kind, REARM_AFTER)).delete()
 
     new = {key: finding for key, finding in findings.items() if key not in reported}
     Alert.objects.bulk_create(Alert(rule=rule, key=key, last_seen_at=now) for key in new)

@@ -14,6 +14,7 @@ class AlertKind(models.TextChoices):
     REGRESSION = "regression", _("Regression")
     SPIKE = "spike", _("Spike")
     OLD_LETTER = "old_letter", _("Letter open for too long")
+    LETTERS_HELD = "letters_held", _("Letters held")
     RUN_STOPPED = "run_stopped", _("Recovery run stopped")
     WORKER_SILENT = "worker_silent", _("Workers silent")
     CONNECTOR_SILENT = "connector_silent", _("Source silent")

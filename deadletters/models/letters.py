@@ -334,6 +334,12 @@ class DeadLetter(models.Model):
                 fields=["original_id"],
                 condition=Q(original_id__isnull=False),
             ),
+            # For alerts and the overview. Operators' and groups' holds do not slow down their scans.
+            models.Index(
+                name="wh_dead_letters_system_holds",
+                fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],
+                condition=Q(hold_reason__isnull=False),
+            ),
             # For releasing letters when a group's hold is lifted.
             models.Index(
                 name="wh_dead_letters_held_by_group",
@@ -542,6 +548,7 @@ class RecoveryToken(models.Model):
         sent_at: When the other system accepted the message, or it became unknown whether it has the message.
         failed_at: When the message last failed, by the source's clock if possible.
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
+        other_letter_id: The first other letter whose message failed with this token.
         confirmed_at: When a receipt arrived.
         succeeded_at: When the message last succeeded, if its receipt said so.
         refusal_code, refusal_text: Why the message was not sent or not run: a `Cause`, or the consumer's own code.
@@ -562,6 +569,7 @@ class RecoveryToken(models.Model):
     sent_at = models.DateTimeField(null=True)
     failed_at = models.DateTimeField(null=True)
     copy_failed_at = models.DateTimeField(null=True)
+    other_letter_id = models.UUIDField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
     refusal_code = models.TextField(null=True)

@@ -10,7 +10,7 @@ from django.urls import reverse
 from django.utils.functional import cached_property
 from django.utils.translation import gettext_lazy
 
-from deadletters.models.run_reasons import ItemReason, StopReason, format_reason
+from deadletters.models.run_reasons import ItemReason, PauseReason, StopReason, format_reason
 from queues.core.outcomes import Cause, FailureReason
 from queues.models.fields import timestamps_in_range
 
@@ -192,6 +192,7 @@ class RecoveryRun(models.Model):
     rate_refilled_at = models.DateTimeField(null=True)
     stop_reason = models.TextField(db_default="")  # A StopReason code.
     stop_params = models.JSONField(null=True)
+    pause_reason = models.TextField(db_default="")  # A PauseReason code. Empty if a user has paused the run.
     dispatched_at = models.DateTimeField(null=True)
     failing_since = models.DateTimeField(null=True)
     recent_failure_count = models.IntegerField(null=True)
@@ -296,6 +297,11 @@ class RecoveryRun(models.Model):
     def stop_message(self) -> str:
         """The translated stop reason, or an empty string."""
         return format_reason(StopReason, self.stop_reason, self.stop_params)
+
+    @property
+    def pause_message(self) -> str:
+        """The translated reason for which the run has paused itself, or an empty string."""
+        return format_reason(PauseReason, self.pause_reason, None)
 
     def count_closed_duplicates(self) -> int:
         return self.items.filter(state=ItemState.SKIPPED, reason=ItemReason.DUPLICATE_CLOSED).count()

@@ -1,4 +1,4 @@
-"""Reasons why a recovery run stopped or an item was skipped.
+"""Reasons why a recovery run stopped or paused, or an item was skipped.
 
 Rows store a code and its parameters. The label is translated and formatted for display.
 """
@@ -15,6 +15,7 @@ class StopReason(models.TextChoices):
     BY_USER = "by_user", _("stopped by %(user)s")
     CANARY_FAILED = "canary_failed", _("stopped automatically: %(failed)s of %(completed)s canaries failed")
     TOO_MANY_FAILURES = "too_many_failures", _("stopped automatically: %(failed)s of %(completed)s letters failed")
+    CLAIMS_LOST = "claims_lost", _("stopped automatically: workers keep getting lost while they send its letters")
     CANARY_UNOBSERVED = "canary_unobserved", _("stopped automatically: %(connector)s could not check the canaries")
     ERROR_DID_NOT_CLEAR = (
         "error_did_not_clear",
@@ -32,6 +33,15 @@ class StopReason(models.TextChoices):
     TOO_MANY_LETTERS = "too_many_letters", _("more than %(limit)s letters match; use a narrower filter")
     ERASED = "erased", _("stopped automatically: its selection or patch named a subject that was erased")
     NO_MATCHES = "no_matches", _("no letters match")
+
+
+class PauseReason(models.TextChoices):
+    """Why a run has paused itself."""
+
+    CANARY_MAY_NOT_RETURN = (
+        "canary_may_not_return",
+        _("paused automatically: a canary may have failed without returning. Check its consumer, then resume or stop"),
+    )
 
 
 class ItemReason(models.TextChoices):
@@ -66,6 +76,8 @@ class ItemReason(models.TextChoices):
     PREDECESSOR_TIMED_OUT = "predecessor_timed_out", _("an earlier message in its stream timed out")
     MESSAGE_LOST = "message_lost", _("the message is no longer in its queue")
     REFUSED = "refused", _("the recovery was refused or interrupted; the letter's page says whether it may have run")
+    CLAIM_LOST = "claim_lost", _("the worker that was sending it was lost, so its outcome is unknown")
+    OTHER_LETTER = "other_letter", _("a message with its token failed, and is stored as another letter")
     NO_RECEIPT = "no_receipt", _("the message was redelivered, but its consumer sent no receipt")
     LOGGED_ERROR = "logged_error", _("the task logged an error and returned, which this run accepts")
     WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")

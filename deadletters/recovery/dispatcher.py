@@ -10,14 +10,16 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.db.models import F, Q, QuerySet
+from django.db.models import BooleanField, F, Q, QuerySet
+from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 from django.utils import translation
 
+from deadletters.audit.log import record
 from deadletters.core.exceptions import error_message
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import RecoveryRun, RunState
-from deadletters.models.run_reasons import StopReason
+from deadletters.models.run_reasons import PauseReason, StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import duplicates, patching, probes, store, waits
 from deadletters.recovery.plan import Duplicates, Plan
@@ -35,6 +37,7 @@ MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
+_MAY_NOT_RETURN_SQL = "EXISTS (SELECT FROM deadletters_get_warnings(dead_letter_id) w WHERE w.code = 'may_not_return')"
 
 
 CountCache = dict[UUID, ItemCounts]
@@ -137,8 +140,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     if probes.has_error_returned(run, plan, counts):
         probes.begin_wait(run, plan)
         return True
-    if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=ends_canary):
-        reason = StopReason.CANARY_FAILED if plan.is_in_canary(run) else StopReason.TOO_MANY_FAILURES
+    if reason := counts.get_stop_reason(run, plan):
         store.set_stop_reason(run.pk, reason, failed=counts.failed, completed=counts.completed)
         log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
         return True
@@ -154,9 +156,21 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
         # Recount afterwards, because the import that ends the observation may have just brought a canary back.
         if not _finish_observation(run, plan) or ItemCounts.load(run, plan).failed != counts.failed:
             return False
-        store.update_run(run.pk, has_passed_canary=True)
+        end_canary(run)
         return True
     return _send(run, plan, counts)
+
+
+def end_canary(run: RecoveryRun) -> None:
+    """Let a locked run pass a canary that has not failed, or pause the run if a failure might not have been seen."""
+    canaries = waits.get_silent_canaries(run)
+    if not canaries.filter(RawSQL(_MAY_NOT_RETURN_SQL, [], BooleanField())).exists():  # noqa: S611 - a constant
+        store.update_run(run.pk, has_passed_canary=True)
+        return
+    after = {"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}
+    store.update_run(run.pk, **after)
+    record(actor=probes.ACTOR, action="run_pause_canary", run_id=run.pk, group_id=run.group_id, after=after)
+    log.warning("recovery_run_paused", run_id=str(run.pk))
 
 
 def _finish_observation(run: RecoveryRun, plan: Plan) -> bool:

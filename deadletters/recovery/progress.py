@@ -45,6 +45,7 @@ class Progress:
     canary: int = 0
     is_waiting_for_canary: bool = False
     stop_message: str = ""
+    pause_message: str = ""
     closed_duplicates: int = 0
 
     @classmethod
@@ -56,6 +57,7 @@ class Progress:
             canary=0 if run.has_passed_canary else canary,
             is_waiting_for_canary=run.is_waiting_for_canary,
             stop_message=run.stop_message,
+            pause_message=run.pause_message,
             closed_duplicates=run.count_closed_duplicates() if (run.plan or {}).get("duplicates") == "newest" else 0,
         )
 
@@ -100,6 +102,8 @@ class Progress:
             return _("Starting: %(count)s not sent yet") % {"count": f"{self.waiting:,}"}
         if self.stop_message or self.state in (RunState.STOPPED, RunState.FINISHED):
             return self._describe_end()
+        if self.pause_message:
+            return str(capfirst(self.pause_message))
         if self.is_waiting_for_canary:
             text = _("Waiting for the error to clear")
         elif self.canary:

@@ -30,10 +30,11 @@ from deadletters.models import DeadLetter, ItemState, RecoveryRun, RunKind, RunS
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import probes, snapshot, store
-from deadletters.recovery.dispatcher import dispatch_run
+from deadletters.recovery.dispatcher import dispatch_run, end_canary
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.queries import preview, runs
 from deadletters.recovery.waits import WaitKind, get_wait
+from deadletters.recovery.window import ItemCounts
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
 
@@ -210,11 +211,15 @@ def pause(*, user: Any, run_id: UUID, reason: str = "") -> None:
 
 @transaction.atomic
 def resume(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """Continue a paused run."""
+    """Continue a paused run. One that has paused itself passes its canary, unless that has failed in the meantime."""
     actor, run = _authorize_and_lock(user, run_id)
     if run.state != RunState.PAUSED:
         raise _state_error(_("The run is not paused."), "not_paused")
     state = RunState.RUNNING if run.started_at else RunState.READY
+    if run.pause_reason:
+        plan = runs.get_plan(run)
+        has_passed = plan is not None and not ItemCounts.load(run, plan).get_stop_reason(run, plan)
+        store.update_run(run_id, pause_reason="", has_passed_canary=has_passed)
     refilled_at = Now() if run.started_at else None
     store.update_run(run_id, state=state, rate_tokens=0, rate_refilled_at=refilled_at, failing_since=None)
     _audit_and_wake(actor, run, "run_resume", {"state": state}, reason)
@@ -226,7 +231,7 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
 
     Letters without an outcome time out, but count neither as failures nor as successes. So other letters replace
     such canaries, and the run never passes its canary because of them. A run that waits for an error to clear sends its
-    next probe, and continues only if that succeeds.
+    next probe, and continues only if that succeeds. Canaries that may not return still pause the run.
 
     `seen_at` is when the user saw the wait. A later wait, and letters that were sent later, are not affected.
     """
@@ -240,7 +245,7 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
     elif wait.kind == WaitKind.ERROR:
         store.update_run(run_id, next_probe_at=Now())
     elif wait.kind in (WaitKind.OBSERVATION, WaitKind.IMPORT):
-        store.update_run(run_id, has_passed_canary=True)
+        end_canary(run)
     else:
         details["letters"] = store.time_out_items(run_id, seen_at)
         if not details["letters"]:

@@ -28,14 +28,16 @@ WITH waiting AS (
            row_number() OVER (PARTITION BY coalesce(stream_id, call_id, item_id) ORDER BY position) = 1 AS is_first
       FROM deadletters_recovery_items WHERE run_id = %s AND state = 'waiting'
 ), ranked AS (
-    SELECT i.item_id, row_number() OVER (
-           PARTITION BY l.message_type, l.destination, l.perspective_name ORDER BY i.position DESC) AS rank
+    SELECT i.item_id, may_not_return, row_number() OVER (
+           PARTITION BY l.message_type, l.destination, l.perspective_name, may_not_return
+           ORDER BY i.position DESC) AS rank
       FROM waiting i
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = i.dead_letter_id LIMIT 1) l
+     CROSS JOIN LATERAL (SELECT (l.warnings @> '[{"code": "may_not_return"}]') IS TRUE AS may_not_return) w
      WHERE i.is_first
 )
 UPDATE deadletters_recovery_items SET is_canary = true
- WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, item_id LIMIT %s))
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ranked ORDER BY rank, may_not_return DESC, item_id LIMIT %s))
 """
 
 # An outcome is unknown after a timeout, or after a refusal whose token shows that the message may have been published.
@@ -43,7 +45,7 @@ UPDATE deadletters_recovery_items SET is_canary = true
 _UNKNOWN_IN_RUN_SQL = """
 SELECT i.call_id FROM deadletters_recovery_items i
  WHERE i.run_id = %s AND i.state IN ('timed_out', 'failed_differently') AND i.call_id IS NOT NULL
-   AND (i.state = 'timed_out' OR i.reason = 'refused' AND EXISTS (
+   AND (i.state = 'timed_out' OR i.reason IN ('refused', 'other_letter') AND EXISTS (
         SELECT FROM deadletters_recovery_tokens t
          WHERE t.dead_letter_id = i.dead_letter_id AND t.item_id = i.item_id
            AND deadletters_awaits_outcome(t) OFFSET 0))
@@ -91,11 +93,14 @@ def set_stop_reason(run_id: UUID, reason: StopReason, **params: object) -> None:
 def end_run(run_id: UUID, state: RunState) -> None:
     """Put a run in a final state. Items in flight can still get their outcome."""
     # The patch and the warnings may contain personal data or secrets, which must not outlive a purge of the letters.
-    update_run(run_id, state=state, finished_at=Now(), patch="", warnings=[])
+    update_run(run_id, state=state, finished_at=Now(), patch="", warnings=[], pause_reason="")
 
 
 def mark_canaries(run_id: UUID, count: int) -> None:
-    """Choose the items to send first: the newest of each type and target, but only the first of a stream or call."""
+    """Choose the items to send first: the newest of each type and target, but only the first of a stream or call.
+
+    Letters that may not return get a canary of their own, so that other canaries do not pass for them.
+    """
     if count:
         execute(_MARK_CANARIES_SQL, [run_id, count])
 

@@ -11,7 +11,7 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
-from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
+from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunState
 from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.operations.queries import messages, pauses
 from deadletters.recovery import store
@@ -83,7 +83,7 @@ def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per ki
             kind=WaitKind.ERROR, since=run.waiting_since, until=run.wait_ends_at, next_send_at=run.next_probe_at
         )
     ends_canary = counts.ends_canary(run, plan)
-    if plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=ends_canary):
+    if counts.get_stop_reason(run, plan):
         return None
     if ends_canary and counts.waiting:
         return get_observation(run, plan)
@@ -100,9 +100,14 @@ def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per ki
     return None
 
 
+def get_silent_canaries(run: RecoveryRun) -> models.QuerySet[RecoveryItem]:
+    """Return the items that a run has redelivered in its canary, and of which nothing has been heard since."""
+    return run.items.filter(state=ItemState.REDELIVERED).exclude(reason=ItemReason.LOGGED_ERROR)
+
+
 def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     """Return None once unconfirmed canaries have had time to fail again, and their connectors have checked for that."""
-    canaries = run.items.filter(state=ItemState.REDELIVERED).exclude(reason=ItemReason.LOGGED_ERROR)
+    canaries = get_silent_canaries(run)
     redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
     if redelivered_at is None:
         return None

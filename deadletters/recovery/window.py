@@ -15,7 +15,7 @@ from typing import Self
 from django.db.models import Count, Max, Min, Q
 
 from deadletters.models import ItemState, RecoveryRun
-from deadletters.models.run_reasons import ItemReason
+from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery.plan import Plan
 from queues.store.controls import database_now
 
@@ -25,6 +25,7 @@ COUNT_CACHE_SECONDS = 1.0
 
 _SUCCEEDED = (ItemState.RECOVERED, ItemState.REDELIVERED)
 _FAILED = (ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY)
+_NOT_FAILURES = (ItemReason.WAIT_ENDED, ItemReason.CLAIM_LOST)
 
 
 @dataclass(kw_only=True)
@@ -38,6 +39,7 @@ class ItemCounts:
         succeeded: Recovered and redelivered items that were sent since the run's `restarted_at`, counted up to
             `Plan.get_success_limit`.
         failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
+        lost: Items whose claim was lost. They have neither succeeded nor failed.
         overtaken: Overdue items in flight, if an item that was sent later has an outcome.
         extra: Items that may be sent beyond the window. One more is allowed at `next_extra_at`.
         run_timestamp: The run's `dispatched_at` after our last step. It differs if another process has taken a step.
@@ -48,6 +50,7 @@ class ItemCounts:
     delayed: int
     succeeded: int
     failed: int
+    lost: int = 0
     overtaken: int = 0
     extra: int = 0
     next_extra_at: datetime | None = None
@@ -58,11 +61,12 @@ class ItemCounts:
     def load(cls, run: RecoveryRun, plan: Plan) -> Self:
         items = run.items.order_by()
         is_counted = Q(sent_at__gte=run.restarted_at) if run.restarted_at else Q()
-        is_failed = Q(state__in=_FAILED) | Q(state=ItemState.TIMED_OUT) & ~Q(reason=ItemReason.WAIT_ENDED)
+        is_failed = Q(state__in=_FAILED) | Q(state=ItemState.TIMED_OUT) & ~Q(reason__in=_NOT_FAILURES)
         totals = items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT, *_FAILED]).aggregate(
             in_flight=Count("state", filter=Q(state=ItemState.SENT, delayed_until=None)),
             delayed=Count("state", filter=Q(state=ItemState.SENT, delayed_until__isnull=False)),
             failed=Count("state", filter=is_failed & is_counted),
+            lost=Count("state", filter=Q(reason=ItemReason.CLAIM_LOST)),
         )
         # Nearly all items are waiting or have succeeded. Counting them all would slow every step of a large run.
         succeeded = items.filter(is_counted, state__in=_SUCCEEDED)[: plan.get_success_limit(totals["failed"])]
@@ -92,6 +96,25 @@ class ItemCounts:
     @property
     def completed(self) -> int:
         return self.succeeded + self.failed
+
+    def get_stop_reason(self, run: RecoveryRun, plan: Plan) -> StopReason | None:
+        """Return why the run must stop, or None if it may continue."""
+        if plan.should_stop(failed=self.failed, completed=self.completed, is_canary=self.ends_canary(run, plan)):
+            return StopReason.CANARY_FAILED if plan.is_in_canary(run) else StopReason.TOO_MANY_FAILURES
+        return StopReason.CLAIMS_LOST if self._keeps_losing_claims(run, plan) else None
+
+    def _keeps_losing_claims(self, run: RecoveryRun, plan: Plan) -> bool:
+        """Return True if as many claims as the failure limit have been lost since the latest outcome.
+
+        One worker can take any number with it, so a letter that was sent after a loss must have been lost too.
+        """
+        if not (self.waiting and plan.stop_failures and self.lost >= plan.stop_failures):
+            return False
+        lost = run.items.filter(state=ItemState.TIMED_OUT, reason=ItemReason.CLAIM_LOST)
+        last_sent_at = lost.order_by("-sent_at").values("sent_at")[:1]
+        at_limit = lost.order_by("-ended_at").values("ended_at")[plan.stop_failures - 1 : plan.stop_failures]
+        since = lost.filter(ended_at__lt=last_sent_at, ended_at__lte=at_limit).aggregate(at=Max("ended_at"))["at"]
+        return bool(since) and not run.items.filter(state__in=[*_SUCCEEDED, *_FAILED], ended_at__gt=since).exists()
 
     def is_current(self, run: RecoveryRun) -> bool:
         return self.run_timestamp == run.dispatched_at and time.monotonic() - self.counted_at < COUNT_CACHE_SECONDS

@@ -66,6 +66,8 @@ RUN = Shape(
     warnings=List(Masked(), help_text="The distinct warnings of its letters. Empty after the end."),
     stop_reason=Text(),
     stop_message=Masked(),
+    pause_reason=Text(help_text="Set while the run has paused itself, and waits to be resumed or stopped."),
+    pause_message=Text(),
     plan=Dict(Field(null=True)),
     destination=Masked(help_text="The queue that an operator chose for its letters, if any."),
     group_id=Id(null=True),

@@ -14,7 +14,7 @@ from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.filters import CursorPage, SubjectFilter
-from deadletters.groups.queries import counts, group_rows, listing, lookup, sources, trends
+from deadletters.groups.queries import counts, group_rows, holds, listing, lookup, sources, trends
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.letters.queries.listing import COUNT_CAP
@@ -141,12 +141,15 @@ def get_last_failure_time(*, now: datetime, source: str | None = None) -> dateti
 def get_top_groups(
     since: datetime | None, *, now: datetime, source: str | None = None
 ) -> Sequence[group_rows.GroupRow]:
-    """Return the unmuted groups with the most open letters. `since` is the time of the user's previous visit."""
+    """Return the unmuted groups with the most open or automatically held letters. `since` is the previous visit."""
     if source:
         ranking, _total = listing.rank_in_source(source, "open", RANKED_GROUPS, now=now)
     else:
         ranking = listing.rank_by_count("open", RANKED_GROUPS, now=now)
-    ranked_ids = [entry.id for entry in ranking if entry.count > 0]
+    waiting = Counter({entry.id: entry.count for entry in ranking if entry.count > 0})
+    for hold in holds.find_unattended(DeadLetter.objects.all(), source, now=now):
+        waiting[hold.group_id] += hold.held
+    ranked_ids = [pk for pk, _count in waiting.most_common()]
     unmuted = set(
         FailureGroup.objects.filter(~IsFullyMuted(now, source), pk__in=ranked_ids).values_list("pk", flat=True)
     )

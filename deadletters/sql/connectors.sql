@@ -73,6 +73,7 @@ BEGIN
     WITH accepted AS (
         UPDATE deadletters_recovery_items i SET state = 'redelivered', reason = 'logged_error'
          WHERE i.item_id = ANY (p_items) AND (i.state IN ('failed_again', 'failed_differently')) IS TRUE
+           AND i.reason <> 'other_letter'
            AND (SELECT r.plan @> '{"accept_logged_errors": true}' FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id)
         RETURNING i.item_id, i.dead_letter_id
     )

@@ -98,6 +98,7 @@ DECLARE
     v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
     v_refusal jsonb;
     v_token deadletters_recovery_tokens;
+    v_is_lost boolean;
     v_event text;
     v_hold_reason text;
 BEGIN
@@ -111,8 +112,11 @@ BEGIN
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT FOUND;
 
+        -- The loss of the worker or drainer that was to send the message says nothing about the message.
+        v_is_lost := NOT p_is_from_consumer AND v_token.refusal_code = 'worker_lost';
         UPDATE deadletters_recovery_items i
-           SET state = 'failed_differently', reason = 'refused', ended_at = p_now, delayed_until = NULL
+           SET state = CASE WHEN v_is_lost THEN 'timed_out' ELSE 'failed_differently' END,
+               reason = CASE WHEN v_is_lost THEN 'claim_lost' ELSE 'refused' END, ended_at = p_now, delayed_until = NULL
          WHERE i.item_id = v_token.item_id
            AND (i.state IN ('sent', 'timed_out', 'redelivered') AND i.cycle < v_token.cycle) IS TRUE;
 
@@ -133,6 +137,41 @@ BEGIN
                         ELSE 'refuse' END;
         PERFORM deadletters_apply_event(ARRAY[v_token.dead_letter_id], v_event, p_now, v_hold_reason);
     END LOOP;
+END $$;
+
+-- Records failures that carry a valid token, but have been stored in another letter than the token's.
+--
+-- Nothing tells whether the consumer has changed the recovered message, or has copied its headers to a message of its
+-- own. Either counts against the run, whatever else is reported. The token's letter keeps its status, so only one of the
+-- two is open, and a receipt still closes it. The other letter has a fresh budget, so a warning keeps policies from looping.
+--
+-- p_failures: array of {token_id, dead_letter_id}. Locks: tokens, then items. The caller has locked both letters of each.
+CREATE FUNCTION deadletters_record_other_letters(p_failures jsonb, p_now timestamptz DEFAULT clock_timestamp())
+RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+DECLARE
+    v_warning jsonb := jsonb_build_array(jsonb_build_object('code', 'has_copy', 'text',
+        'This message failed with the token of another letter''s recovery. '
+        'It is a changed copy of that message, or was sent by its consumer.'));
+    v_failure record;
+    v_token deadletters_recovery_tokens;
+    v_letters uuid[];
+BEGIN
+    FOR v_failure IN SELECT * FROM jsonb_to_recordset(p_failures) AS f(token_id bigint, dead_letter_id uuid) LOOP
+        UPDATE deadletters_recovery_tokens t
+           SET other_letter_id = coalesce(t.other_letter_id, v_failure.dead_letter_id), sent_at = coalesce(t.sent_at, p_now)
+         WHERE t.id = v_failure.token_id
+        RETURNING * INTO v_token;
+        UPDATE deadletters_recovery_items i
+           SET state = 'failed_differently', reason = 'other_letter', ended_at = p_now, delayed_until = NULL
+         WHERE i.item_id = v_token.item_id AND (i.state NOT IN ('waiting', 'skipped') AND i.cycle < v_token.cycle) IS TRUE;
+        UPDATE wh_dead_letters l SET warnings = coalesce(l.warnings, '[]') || v_warning, row_version = l.row_version + 1
+         WHERE l.dead_letter_id = v_failure.dead_letter_id AND (l.warnings @> v_warning) IS NOT TRUE;
+        -- The token's letter gains a warning too; see deadletters_get_warnings.
+        UPDATE wh_dead_letters l SET row_version = l.row_version + 1
+         WHERE l.dead_letter_id = v_token.dead_letter_id AND deadletters_awaits_outcome(v_token);
+        v_letters := v_letters || v_failure.dead_letter_id;
+    END LOOP;
+    PERFORM deadletters_apply_policies(v_letters, p_now);
 END $$;
 
 -- Returns true if a letter's message has failed after the success that a token confirms.
@@ -213,7 +252,7 @@ BEGIN
        SET state = CASE WHEN i.item_id = ANY (v_items) THEN 'recovered' ELSE 'skipped' END,
            reason = CASE WHEN i.item_id = ANY (v_items) THEN '' ELSE 'recovered_earlier' END,
            ended_at = p_now, delayed_until = NULL
-     WHERE i.item_id = ANY (v_items || v_current_items)
+     WHERE i.item_id = ANY (v_items || v_current_items) AND i.reason <> 'other_letter'
        AND (i.state = 'sent' OR i.state <> 'recovered' AND i.item_id = ANY (v_items)) IS TRUE;
     GET DIAGNOSTICS v_count = ROW_COUNT;
     RETURN v_count;

@@ -28,6 +28,7 @@ BEGIN
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
            SELECT bool_or(t.confirmed_at IS NOT NULL) AS has_succeeded,
+                  bool_or(t.other_letter_id IS NOT NULL AND deadletters_awaits_outcome(t)) AS has_other_letter,
                   max(t.sent_at) FILTER (WHERE deadletters_awaits_outcome(t)) AS awaited_since
              FROM deadletters_recovery_tokens t
             WHERE t.dead_letter_id = l.dead_letter_id
@@ -47,6 +48,9 @@ BEGIN
            UNION ALL
            SELECT 'done_before', 'An earlier attempt ended without an error. Recovering the letter may repeat its work.', NULL, NULL
             WHERE t.has_succeeded OR l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
+           UNION ALL
+           SELECT 'has_copy', 'A recovery may have failed as another letter. Recover only one of the two.', NULL, NULL
+            WHERE t.has_other_letter
            UNION ALL
            SELECT 'in_flight', 'An earlier recovery was sent, and its outcome is unknown. The work may already have been done.',
                   t.awaited_since, NULL

@@ -93,7 +93,7 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
     """Return the results by index. A second message for a letter has none, because the first can change its match."""
     matcher, builder = Matcher(connector, arrivals.values()), RowBuilder(connector)
     results = {}
-    rows, bodies, pairs = [], [], []
+    rows, bodies, pairs, other_letters = [], [], [], []
     changed: set[UUID] = set()
     for index, arrival in arrivals.items():
         match = matcher.match(arrival)
@@ -105,6 +105,8 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
             continue
         changed.add(key)
         row = builder.build(arrival, match)
+        if arrival.token and arrival.token.dead_letter_id != row["dead_letter_id"]:
+            other_letters.append({"token_id": arrival.token.id, "dead_letter_id": row["dead_letter_id"]})
         if match.effect is Effect.PAIR:
             pairs.append(row)
             outcome = ImportOutcome.DUPLICATE
@@ -118,6 +120,9 @@ def _store_one_per_letter(connector: Connector, arrivals: dict[int, Arrival]) ->
         fetch_all("SELECT deadletters_import(%s, %s, %s::bytea[])", arguments)
     if pairs:
         fetch_all("SELECT deadletters_pair_sightings(%s)", [json.dumps(pairs, default=str)])
+    if other_letters:
+        fetch_all("SELECT deadletters_record_other_letters(%s)", [json.dumps(other_letters, default=str)])
+        wakeups.wake_dispatcher()
     return results
 
 

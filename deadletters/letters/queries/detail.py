@@ -33,7 +33,7 @@ from deadletters.models import (
 )
 from deadletters.payloads.letters import mask_letter, with_contents
 from queues.core.messages import as_uuid, stream_uuid
-from queues.core.sources import INBOX, PERSPECTIVES
+from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.masking.quoted import Secrets
 from queues.models import StoredEvent
 
@@ -103,6 +103,14 @@ def get_delivery(letter: DeadLetter) -> tuple[datetime | None, UUID | None, int 
         events = StoredEvent.objects.filter(event_id=event_id).values_list("created_at", "event_id", "version")
         return events.first() or (None, event_id, None)
     return None, None, None
+
+
+def list_other_letters(letter: DeadLetter, limit: int = 5) -> list[DeadLetter]:
+    """Return the newest other letters whose messages failed with the token of one of this letter's recoveries."""
+    if not (letter.recoveries_total and (letter.origin or letter.source_table == OUTBOX)):
+        return []
+    others = DeadLetter.objects.filter(pk__in=letter.tokens.values("other_letter_id"))
+    return list(others.only("message_type").order_by("-pk")[:limit])
 
 
 def get_stream_name(letter: DeadLetter) -> str | None:

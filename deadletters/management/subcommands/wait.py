@@ -37,7 +37,7 @@ def wait_for_snapshot(context: Context, run_id: UUID) -> RecoveryRun:
 
 
 def wait_for_run(context: Context, run_id: UUID) -> int:
-    """Print progress until the run has ended and no letter is in flight. Succeeds if every letter was recovered."""
+    """Print progress until the run pauses itself, or has ended with nothing in flight. Succeeds if all recovered."""
     last_progress = ""
     for _ in _poll(context, context.options.timeout):
         run, totals = runs.get_run(run_id), runs.count_items(run_id)
@@ -47,7 +47,7 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
         if progress != last_progress:
             context.write_message(progress)
             last_progress = progress
-        if run.state in (RunState.STOPPED, RunState.FINISHED) and not totals["sent"]:
+        if run.pause_reason or (run.has_ended and not totals["sent"]):
             break
     write_run(context, run_id)
     totals = runs.count_items(run_id)

@@ -63,7 +63,7 @@ WITH wanted (fingerprint) AS MATERIALIZED (
     (SELECT run_id FROM mixed_runs ORDER BY created_at DESC LIMIT %(runs)s))
 SELECT r.run_id, r.kind, r.state, r.scope, r.scope_label, r.plan, r.group_id, r.generation, r.actor, r.reason,
        r.created_at, r.starts_at, r.started_at, r.finished_at, r.snapshot_size, r.stop_reason, r.stop_params,
-       r.destination,
+       r.destination, r.pause_reason,
        CASE WHEN r.group_id = ANY (%(group_ids)s) THEN
            (SELECT jsonb_object_agg(c.state, c.count)::text
               FROM (SELECT i.state, count(*) FROM deadletters_recovery_items i WHERE i.run_id = r.run_id GROUP BY 1) c)
@@ -237,7 +237,8 @@ def count_errors(run_id: UUID) -> Sequence[tuple[str, str, int]]:
     )
     # One subquery per state, so that each reads the index in order.
     again = items.filter(state=ItemState.FAILED_AGAIN)[:ERROR_SAMPLE_SIZE]
-    differently = items.filter(state=ItemState.FAILED_DIFFERENTLY).exclude(reason="refused")[:ERROR_SAMPLE_SIZE]
+    keeps_old_error = Q(reason__in=[ItemReason.REFUSED, ItemReason.OTHER_LETTER])
+    differently = items.filter(~keeps_old_error, state=ItemState.FAILED_DIFFERENTLY)[:ERROR_SAMPLE_SIZE]
     sample = again.union(differently, all=True).order_by("-position")[:ERROR_SAMPLE_SIZE]
     states = {letter_id: state for letter_id, state, _ in sample}
     lines: dict[UUID, str | None] = dict.fromkeys(states, translation.gettext("Deleted letter"))

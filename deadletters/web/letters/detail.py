@@ -188,6 +188,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
         "wait": get_wait(letter, now=now),
         "stream": streams.get_stream_context(letter),
+        "other_letters": queries.list_other_letters(letter),
         "stream_name": queries.get_stream_name(letter),
         "group_others": counts.count_similar_letters(letter),
         "similar": related.get_similar(letter, next(iter(records.subjects), None)),

@@ -253,9 +253,9 @@ def _render_run(
     # The template calls this only if the run may have identical calls.
     context["unconfirmed_sources"] = cache(lambda: services.describe_unconfirmed_calls(run))
     context["growth"] = dict(request.session.get(GROWTH_KEY, [])).get(str(run.pk))
-    context["form"] = form or StartForm(
-        initial={"row_version": run.row_version}, letter_count=waiting, sources=run.sources or ()
-    )
+    # A run of only held letters would otherwise send nothing.
+    initial = {"row_version": run.row_version, "include_held": run.scope.get("filter", {}).get("status") == "held"}
+    context["form"] = form or StartForm(initial=initial, letter_count=waiting, sources=run.sources or ())
     context["form"].set_notes(context["related_notes"])
     if with_preview or waiting <= MAX_INLINE_PREVIEW:
         context |= _get_preview(run)

@@ -26,7 +26,7 @@ def migrate(settings):
 
 def test_rules_are_created_once_the_default_channel_exists(migrate):
     assert migrate("chat") == []
-    assert migrate() == migrate() == ["connector_silent", "new_group", "regression", "run_stopped"]
+    assert migrate() == migrate() == ["connector_silent", "letters_held", "new_group", "regression", "run_stopped"]
 
 
 def test_deleted_rules_do_not_return(migrate):

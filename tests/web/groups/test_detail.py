@@ -59,7 +59,7 @@ def test_recover_prepares_a_run_of_the_open_letters(page, group):
     add_letter(group, status=RecoveryStatus.HELD)
     url = get_url("run_create")
 
-    page.post(url, get_form_data(page.get(group.get_absolute_url()), f"#group-header [action='{url}']"))
+    page.post(url, get_form_data(page.get(group.get_absolute_url()), f"#group-header [action='{url}']:has(.primary)"))
 
     assert RecoveryRun.objects.get().snapshot_size == 1
 

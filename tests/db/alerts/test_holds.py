@@ -1,0 +1,103 @@
+"""Letters that are held without anyone's decision are brought to a person's attention."""
+
+from datetime import timedelta
+from importlib import import_module
+
+import pytest
+from django.apps import apps
+from django.db import connection
+from django.urls import reverse
+from django.utils import timezone
+
+from deadletters.alerts.services import check_rules
+from deadletters.core.transitions import apply_event
+from deadletters.groups import rollup
+from deadletters.lifecycle import HOLD_REASONS, Decision, Event
+from deadletters.models import AlertKind, AlertRule, DeadLetter, Disposition, FailureGroup
+from deadletters.reports.overview import get_top_groups
+from tests.support.factories import create_letter, create_user
+from tests.support.html import get_form_data, select
+
+pytestmark = pytest.mark.django_db
+
+TOMORROW = timezone.now() + timedelta(days=1)
+
+
+@pytest.fixture(autouse=True)
+def rule():
+    return AlertRule.objects.create(kind=AlertKind.LETTERS_HELD, channel="chat")
+
+
+def hold(reason=Decision.REFUSED):
+    letter = create_letter(dead_lettered_at=timezone.now() - timedelta(hours=1))
+    apply_event([letter.pk], Event.HOLD, reason)
+    rollup.roll_up()
+    return letter.pk
+
+
+def check():
+    bodies = []
+    _, failed = check_rules(lambda _channel, notification: bodies.append(notification.body))
+    assert not failed
+    return bodies
+
+
+@pytest.mark.parametrize("reason", sorted(set(HOLD_REASONS) - {Decision.RESTORED}))
+def test_group_alerts_once_until_its_holds_have_ended(reason):
+    first = hold(reason)
+    (body,) = check()
+    assert f"{reason.reason} {reason.way_out}" in body
+    second = hold(reason)
+    assert check() == []
+
+    apply_event([first, second], Event.GIVE_UP)
+    assert check() == []
+    hold(reason)
+    assert len(check()) == 1
+
+
+@pytest.mark.parametrize(
+    ("model", "values"),
+    [
+        (DeadLetter, {"hold_reason": "restored"}),
+        (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}),
+        (DeadLetter, {"last_event": None}),
+        (DeadLetter, {"muted_until": TOMORROW}),
+        (FailureGroup, {"muted_until": TOMORROW}),
+        (AlertRule, {"source": "billing"}),
+        (AlertRule, {"message_type": "other."}),
+    ],
+)
+def test_deliberate_upgraded_muted_and_unrelated_holds_do_not_alert(model, values):
+    hold()
+    model.objects.update(**values)
+
+    assert check() == []
+
+
+def test_refused_letter_gets_old_and_needs_attention():
+    AlertRule.objects.update(kind=AlertKind.OLD_LETTER)
+    hold()
+
+    assert len(check()) == 1
+    assert [row.held for row in get_top_groups(None, now=timezone.now())] == [1]
+
+
+def test_group_that_also_has_open_letters_offers_to_recover_the_held_ones(client):
+    create_letter()
+    hold()
+    client.force_login(create_user("root", is_superuser=True))
+    page = client.get(FailureGroup.objects.get().get_absolute_url())
+
+    data = get_form_data(page, ".group-actions form:has([name=filter][value*=held])")
+    review = client.post(reverse("deadletters:run_create"), data, follow=True)
+
+    assert select(review, "[name=include_held][checked]")
+
+
+def test_upgrade_adds_a_rule_beside_each_rule_for_stopped_runs():
+    AlertRule.objects.update(kind=AlertKind.RUN_STOPPED, source="billing")
+
+    import_module("deadletters.migrations.0038_canaries_and_holds").add_hold_rules(apps, connection.schema_editor())
+
+    assert AlertRule.objects.values_list("channel", "source").get(kind=AlertKind.LETTERS_HELD) == ("chat", "billing")
