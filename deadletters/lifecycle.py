@@ -231,7 +231,10 @@ class Decision(StrEnum):
     NEEDS_BUILD = (
         "needs_build",
         _("The worker's build cannot run the task."),
-        _("Deploying a new build releases the letter."),
+        _(
+            "A new build on all workers of its queue releases the letter. If builds have no names, the first three "
+            "restarts of those workers do. You can also release it yourself."
+        ),
     )
     NO_OUTCOME = (
         "no_outcome",
@@ -261,4 +264,4 @@ HOLD_REASONS = (
 """The values of `DeadLetter.hold_reason`. Of two that apply, a letter keeps the one that comes first here."""
 
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
-"""The codes of the workers' refusals that a deploy can end. Any other holds the letter as `refused`."""
+"""The codes of the workers' refusals that a deploy can end, unless an argument would move. Others are `refused`."""

@@ -83,6 +83,7 @@ class RecoveryRequest(VersionedBody):
 
 class LetterRecovery(RecoveryRequest):
     destination = serializers.CharField(required=False, max_length=MAX_NAME, help_text=DESTINATION_HELP)
+    by_name = serializers.BooleanField(required=False, help_text="Choose `by_name` of the `call_choices`.")
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
 
 
@@ -185,6 +186,7 @@ class PlanOptions(Body):
     accept_logged_errors = serializers.BooleanField(
         required=False, help_text="Close a letter as redelivered if its Celery task logs an error and returns."
     )
+    by_name = serializers.BooleanField(required=False, help_text="Choose `by_name` of the `call_choices`.")
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
     starts_at = TimeField(**CLEARABLE)
 

@@ -7,6 +7,7 @@ from django import forms
 from deadletters.api.bodies import get_field_name
 from deadletters.connectors.importing.storage import ImportOutcome
 from deadletters.letters.forms import LetterTriageForm
+from deadletters.letters.queries.detail import get_call_choices
 from deadletters.letters.queries.listing import Omission
 from deadletters.reports import export_audit, export_letters, export_records
 from deadletters.reports.shapes import Boolean, Choice, Field, Id, Integer, List, Masked, Nested, Shape, Text, Time
@@ -45,10 +46,12 @@ def _paginate(row: Shape, **fields: Field) -> Shape:
 
 
 _LINKED_TASK = Shape("LinkedTask", task=Masked(itemgetter(0), help_text="`*` if unknown."), queue=Masked(itemgetter(1)))
+_CALL_CHOICE = Shape("CallChoice", by_name=Text(), by_position=Text(), fits_by_name=Boolean())
 LETTER_RISKS = Shape(
     "LetterRisks",
     notices=List(Text(), help_text="Risks of recovering the letter now, which need no acknowledgement."),
     new_route=Masked(null=True, help_text="The queue to which the task is now routed, if that has changed."),
+    call_choices=List(Nested(_CALL_CHOICE), get_call_choices, help_text="Set if an argument would move."),
     linked_tasks=List(Nested(_LINKED_TASK), lambda letter: (letter.origin or {}).get("linked_tasks", [])),
     has_unreadable_body=Boolean(lambda letter: "is_unchecked" in (letter.origin or {})),
 )
@@ -64,6 +67,7 @@ _RISK = Shape(
 RUN_PREVIEW = Shape(
     "RunPreview",
     risks=List(Nested(_RISK)),
+    call_choices=List(Nested(_CALL_CHOICE), help_text="Examples of the calls in which an argument would move."),
     unsendable=Nested(Shape("Unsendable", held=Integer(), changed=Integer(), in_flight=Integer()), null=True),
     scan_limit=Integer(null=True, help_text="Set if only this many letters were checked."),
 )

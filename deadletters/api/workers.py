@@ -159,6 +159,7 @@ class Record(bodies.Report):
     worker_id = UUIDField(required=False)
     code = CharField(required=False)
     text = CharField(required=False, help_text="Why a recovery was refused, and what to do.")
+    fits_by_name = BooleanField(required=False, help_text="The refused call could be recovered by name.")
     running_id = CharField(required=False)
     state = ChoiceField(ENDED_STATES, required=False)
     claim_id = UUIDField(required=False)
@@ -198,6 +199,7 @@ class ClaimedRecovery(serializers.Serializer):
     headers = DictField()
     properties = DictField()
     is_edited = BooleanField()
+    parameters = CharField(allow_blank=True, help_text="As reported. Empty in a recovery by position.")
 
 
 class ClaimResult(serializers.Serializer):

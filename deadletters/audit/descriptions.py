@@ -32,6 +32,10 @@ ACTIONS = {
         gettext_lazy("Close duplicate"),
         gettext_lazy("Closed the letter, because the same call succeeded in letter %(duplicate_of)s"),
     ),
+    "release_refused": (
+        gettext_lazy("Release after a refusal"),
+        gettext_lazy("Ended the hold of a refused recovery, because the build or the destination has changed"),
+    ),
     "merge_groups": (gettext_lazy("Merge groups"), gettext_lazy("Merged other groups into this group")),
     "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Restored a merged group")),
     "note": (gettext_lazy("Note"), gettext_lazy("Added a note")),

@@ -157,6 +157,10 @@ class Refusal(NamedTuple):
     token: str
     code: str
     text: str
+    build: str | None = None
+    parameters: str | None = None
+    """The consumer's own parameter names, if they would move an argument."""
+    fits_by_name: bool = False
 
 
 class Success(NamedTuple):

@@ -14,9 +14,12 @@ from django.db.models import Q, QuerySet
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
+from deadletters.audit.log import Actor
+from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.common import typed_json
 from deadletters.connectors.base import Connector, ConnectorError, Route
 from deadletters.connectors.brokers import BrokerConnector
+from deadletters.connectors.refusals import release_rerouted
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.core.exceptions import field_error
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus, SourceWorker
@@ -102,6 +105,7 @@ def refresh(letters: QuerySet[DeadLetter], limit: int | None = None) -> int:
 def _refresh_batch(letter_ids: list[UUID]) -> None:
     batch = DeadLetter.objects.filter(pk__in=letter_ids).only(*COLUMNS, "source_table", "recovery_status", "metadata")
     letters, changed_ids = list(batch.select_for_update(skip_locked=True)), []
+    previous = {letter.pk: letter.destination for letter in letters}
     for letter in letters:
         shown = letter.destination, (letter.origin or {}).get("warnings")
         decide(letter)
@@ -110,6 +114,8 @@ def _refresh_batch(letter_ids: list[UUID]) -> None:
             changed_ids.append(letter.pk)
     DeadLetter.objects.bulk_update(letters, COLUMNS)
     apply_policies(changed_ids)
+    rerouted_ids = [letter.pk for letter in letters if letter.destination not in (None, previous[letter.pk])]
+    release_rerouted(rerouted_ids, Actor(name="configuration"))
 
 
 def refresh_source(connector: Connector) -> None:
@@ -154,8 +160,8 @@ def get_notices(letter: DeadLetter) -> list[str]:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
     notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]
     workers = SourceWorker.objects.live().filter(source=letter.source_table)
-    if letter.is_celery_task and workers.exclude(checks__contains=["signature"]).exists():
-        notices.append(_("A worker's client is too old to check whether the task's parameters or route have changed."))
+    if letter.is_celery_task and workers.exclude(checks__contains=[MOVES_CHECK]).exists():
+        notices.append(_("A worker's client is too old to ask before changed parameters move an argument."))
     sql = """
         SELECT deadletters_keeps_routing_key(metadata, origin, destination),
                deadletters_has_unnamed_arguments(metadata, origin, envelope)

@@ -8,17 +8,14 @@ from uuid import UUID
 
 from django.db import transaction
 
-from deadletters.common.failures.failure import DEFAULT_LIMITS
-from deadletters.common.text import excerpt
 from deadletters.common.tokens import parse_token
-from deadletters.connectors.base import Connector, Receipt, Refusal, SourceKind
+from deadletters.connectors.base import Connector, Receipt, SourceKind
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.db import as_dict, fetch_all, fetch_value, uuid_array
 from queues.logs import get_logger
-from queues.masking.text import mask_tokens
 
 log = get_logger(__name__)
 
@@ -114,23 +111,6 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
         log.warning("receipts_ignored", connector=connector.name, count=ignored)
     if times:
         _confirm(times)
-
-
-def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
-    """Reopen the letters whose recoveries were refused, with their errors unchanged. Invalid tokens are ignored."""
-    tokens = find_tokens((refusal.token for refusal in refusals), connector)
-    rows = [
-        {
-            "token_id": token.id,
-            "code": excerpt(mask_tokens(code), 50),
-            "text": excerpt(mask_tokens(text), DEFAULT_LIMITS.message),
-        }
-        for value, code, text in refusals
-        if (token := tokens.get(parse_token(value)))
-    ]
-    if rows:
-        fetch_value("SELECT deadletters_refuse(%s, true)", [json.dumps(rows)])
-        wakeups.wake_dispatcher()
 
 
 @transaction.atomic(savepoint=False)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, NamedTuple
 from uuid import UUID
 
-from deadletters.client.messaging.messages import CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
+from deadletters.client.messaging.messages import BY_NAME_HEADER, CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
 from deadletters.common import typed_json
 from deadletters.common.tokens import parse_token
 from deadletters.connectors import Redelivery
@@ -32,8 +32,8 @@ SELECT t.secret, l.source_table AS source, l.message_type AS type, l.destination
            AND (l.origin -> 'route' ? 'chosen' OR l.destination IS DISTINCT FROM l.origin #>> '{{route, imported}}')
            AS is_rerouted,
        t.sent_at IS NOT NULL AS was_sent,
-       CASE WHEN l.origin ->> 'message_format' = '{CELERY_FORMAT}' AND NOT t.by_position
-            THEN l.metadata ->> 'parameters' END AS parameters,
+       l.origin ->> 'message_format' AS message_format, t.by_name,
+       CASE WHEN NOT t.by_position THEN l.metadata ->> 'parameters' END AS parameters,
        CASE WHEN l.metadata -> 'properties' ? 'deadletters' THEN l.source_reason END AS reason
   FROM unnest(%(secrets)s::uuid[]) AS requested(secret)
  CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_tokens t WHERE t.secret = requested.secret LIMIT 1) t
@@ -58,12 +58,16 @@ class _Letter(NamedTuple):
     is_edited: bool
     is_rerouted: bool
     was_sent: bool
+    message_format: str | None
+    by_name: bool
     parameters: str | None
     reason: str | None
 
     def add_headers(self, headers: dict[str, Any]) -> dict[str, Any]:
         """Add what a Celery worker must know about the letter to the stored headers. Both are `typed_json`."""
-        facts = {PARAMETERS_HEADER: self.parameters, REASON_HEADER: self.reason}
+        facts = {REASON_HEADER: self.reason, BY_NAME_HEADER: "1" if self.by_name else None}
+        if self.message_format == CELERY_FORMAT:
+            facts[PARAMETERS_HEADER] = self.parameters
         added = {name: value for name, value in facts.items() if value}
         if headers.keys() == {"$pairs"}:
             return {"$pairs": [*headers["$pairs"], *map(list, added.items())]}

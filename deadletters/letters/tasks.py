@@ -5,11 +5,11 @@ The fields are described in https://docs.celeryq.dev/en/stable/internals/protoco
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Any
 
 from deadletters.client.messaging.messages import WORKFLOW_SENT_HEADER, is_task
-from deadletters.common.calls import read_arguments
+from deadletters.common.calls import Argument, get_linked_parameters, read_arguments
 from deadletters.common.text import escape_controls
 from deadletters.payloads.letters import MaskedLetter
 from queues.core.json_text import dump_json
@@ -105,19 +105,72 @@ def describe_task(message_type: str, contents: MaskedLetter) -> Task | None:
     elif not contents.parameters:
         return None
 
-    texts = []
-    for name, group in groupby((arguments or [])[:MAX_ARGUMENTS], key=lambda argument: argument.name):
-        values = [argument.value for argument in group]
-        label = _shorten(mask_text(name))
-        texts += [(label, _shorten(_format(value))) for value in ([values] if name.startswith("*") else values)]
     return Task(
         name=_shorten(mask_and_truncate(message_type, MAX_VALUE_LENGTH)),
-        arguments=texts,
+        arguments=_format_arguments(arguments),
         has_more=arguments is None or len(arguments) > MAX_ARGUMENTS,
         fields=fields,
         is_workflow_sent=contents.headers.get(WORKFLOW_SENT_HEADER, "") == fields.get("id"),
         queue=str(contents.headers.get("task-queue", "")),
     )
+
+
+@dataclass(frozen=True)
+class CallChoice:
+    """Both readings of a call whose task has other parameters now, masked under the old names and the new."""
+
+    by_name: str
+    by_position: str
+    fits_by_name: bool
+
+
+def describe_choices(message_type: str, contents: MaskedLetter, *, fits_by_name: bool) -> list[CallChoice]:
+    """Return a choice for a letter's task and its later steps, where a worker has reported other parameters."""
+    if contents.new_parameters is None:
+        return []
+    old, new = (
+        get_linked_parameters(text) | {message_type: text.partition(";")[0]}
+        for text in (contents.parameters, contents.new_parameters)
+    )
+    calls = [(message_type, contents.payload.value), *_iter_steps(contents.payload.value)]
+    changed = ((name, call) for name, call in calls if name in old and name in new and old[name] != new[name])
+    choices = []
+    for name, call in islice(changed, MAX_LINKED_TASKS):
+        by_name, by_position = (contents.secrets.hide(_format_call(name, call, names[name])) for names in (old, new))
+        choices.append(CallChoice(by_name or "", by_position or "", fits_by_name))
+    return list(dict.fromkeys(choices))
+
+
+def _iter_steps(value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the name and the call of each signature in a payload, except error callbacks. A map has its first row."""
+    match value:
+        case {"task": {"task": str(name)}, "it": [row, *_]}:
+            yield name, [row if isinstance(row, list) else [row], {}]
+            return
+        case {"task": str(name), "args": list(args), "kwargs": dict(kwargs), "options": dict()}:
+            yield name, [args if value.get("immutable") else ["<previous result>", *args], kwargs]
+    if isinstance(value, dict):
+        value = [item for key, item in value.items() if key not in ("errbacks", "link_error")]
+    if isinstance(value, list):
+        for item in value:
+            yield from _iter_steps(item)
+
+
+def _format_call(name: str, call: Any, parameters: str) -> str:
+    arguments = read_arguments(call, parameters)
+    parts = [f"{label}={value}" if label else value for label, value in _format_arguments(arguments)]
+    if arguments is None or len(arguments) > MAX_ARGUMENTS:
+        parts.append("…")
+    return f"{_shorten(mask_and_truncate(name, MAX_VALUE_LENGTH))}({', '.join(parts)})"
+
+
+def _format_arguments(arguments: list[Argument] | None) -> list[tuple[str, str]]:
+    texts = []
+    for name, group in groupby((arguments or [])[:MAX_ARGUMENTS], key=lambda argument: argument.name):
+        values = [argument.value for argument in group]
+        label = _shorten(mask_text(name))
+        texts += [(label, _shorten(_format(value))) for value in ([values] if name.startswith("*") else values)]
+    return texts
 
 
 def _read_count(value: Any) -> int | None:

@@ -396,6 +396,11 @@ class DeadLetter(models.Model):
         return (self.refused_token and self.refused_token.refusal_text) or ""
 
     @property
+    def fits_by_name(self) -> bool:
+        """Whether the worker that refused the last recovery would accept one by name."""
+        return bool(self.refused_token and self.refused_token.fits_by_name)
+
+    @property
     def refusal_code(self) -> str:
         """The consumer's code for `refusal`, or the `Cause` for which sending ended."""
         return (self.refused_token and self.refused_token.refusal_code) or ""
@@ -538,6 +543,7 @@ class RecoveryToken(models.Model):
         secret: The random part of the token that travels with the message. No page, export or archive includes it.
         cycle: The delivery cycle that the recovery starts.
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
+        by_name: An operator has confirmed the stored parameter names, so the worker may move arguments.
         by_position: The message is sent without its parameter names, because an operator has overridden a refusal.
         sent_at: When the other system accepted the message, or it became unknown whether it has the message.
         failed_at: When the message last failed, by the source's clock if possible.
@@ -545,6 +551,10 @@ class RecoveryToken(models.Model):
         confirmed_at: When a receipt arrived.
         succeeded_at: When the message last succeeded, if its receipt said so.
         refusal_code, refusal_text: Why the message was not sent or not run: a `Cause`, or the consumer's own code.
+        refusal_source, refusal_build: The source of the worker that refused, and its build if that is known.
+        refusal_parameters: That worker's parameter names, if they would move an argument. A person then has to choose.
+        fits_by_name: That worker would accept a recovery by name.
+        released_for_build: The build that has ended the refusal's hold, or "" for a restart of the workers.
         refused_at: When a consumer's refusal arrived.
     """
 
@@ -557,6 +567,7 @@ class RecoveryToken(models.Model):
     occurrence_number = models.IntegerField()
     edited_version = models.IntegerField(null=True)
     item_id = models.UUIDField(null=True)
+    by_name = models.BooleanField(db_default=False)
     by_position = models.BooleanField(db_default=False)
     issued_at = models.DateTimeField()
     sent_at = models.DateTimeField(null=True)
@@ -566,6 +577,11 @@ class RecoveryToken(models.Model):
     succeeded_at = models.DateTimeField(null=True)
     refusal_code = models.TextField(null=True)
     refusal_text = models.TextField(null=True)
+    refusal_source = models.TextField(null=True)
+    refusal_build = models.TextField(null=True)
+    refusal_parameters = models.TextField(null=True)
+    fits_by_name = models.BooleanField(db_default=False)
+    released_for_build = models.TextField(null=True)
     refused_at = models.DateTimeField(null=True)
 
     class Meta:

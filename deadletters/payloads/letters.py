@@ -7,7 +7,7 @@ processed is hidden, and `MaskedJSON.hidden_reason` says why.
 import re
 from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass, replace
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from hashlib import sha256
 from typing import Any
 from uuid import UUID
@@ -33,7 +33,7 @@ from psycopg import errors
 from deadletters.common.calls import MAX_PARAMETERS_LENGTH
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.payloads.decoders import describe_decoders
-from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
+from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, combine_masks, mask_payload
 from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
 from queues.masking.quoted import Secrets
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
@@ -73,6 +73,8 @@ class MaskedLetter:
 
     _letter: Any
     _only: Set[str] | None = None
+    new_parameters: str | None = None
+    """The names of a worker that would move an argument. The payload is masked under these too."""
 
     @cached_property
     def payload(self) -> MaskedJSON:
@@ -92,15 +94,17 @@ class MaskedLetter:
 
     def _mask_payload(self, data: bytes, only: Set[str] | None = None) -> MaskedJSON:
         letter = self._letter
-        return mask_payload(
+        mask = partial(
+            mask_payload,
             data,
             source=letter.source_table,
             message_type=letter.message_type,
             metadata=letter.metadata_start,
             worker_view=letter.worker_view,
-            parameters=self.parameters,
             only=only,
         )
+        payload = mask(parameters=self.parameters)
+        return combine_masks(payload, mask(parameters=self.new_parameters)) if self.new_parameters else payload
 
     @property
     def parameters(self) -> str:

@@ -15,15 +15,17 @@ from datetime import timedelta
 from uuid import UUID
 
 from django.core.exceptions import ValidationError
-from django.db import transaction
+from django.db import DatabaseError, transaction
 from django.db.models import BooleanField, F, Func, Q
 from django.db.models.functions import Now
 
 from deadletters.audit.log import Actor, record
+from deadletters.connectors import refusals
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.exceptions import error_message
 from deadletters.core.schedule import is_recovery_enabled
+from deadletters.core.timeouts import is_timeout
 from deadletters.filters.selection import BuildRetry
 from deadletters.groups import refingerprint
 from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
@@ -45,6 +47,7 @@ STAGGER_SECONDS = 5.0
 """Interval between the starts of a build's retries."""
 MAX_STAGGER_SECONDS = 3600.0
 MAX_NAME_LENGTH = 200
+MAX_RELEASE_BATCHES = 100
 
 
 def check() -> int:
@@ -65,6 +68,7 @@ def check() -> int:
     _register_source_builds()
     refingerprint.update_groups()  # Creates the groups of new letters, and registers the builds that they name.
     _unmute_groups()
+    _release_refused()
     if not is_recovery_enabled():  # The build retries stay pending.
         return 0
 
@@ -113,17 +117,36 @@ def _register_source_builds() -> None:
         )
 
 
+def _get_unsettled_sources() -> set[str]:
+    """Return the sources that may have more workers than the live ones."""
+    # After an outage of the dashboard, the workers of an old build may not have reconnected yet.
+    reconnected = Q(connected_since__gt=F("first_seen_at")) & Q(connected_since__gt=Now() - WORKER_TIMEOUT)
+    unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True))
+    # Workers whose token has ended cannot report their build, but still run tasks.
+    unsettled.update(SourceToken.objects.refused().values_list("source", flat=True))
+    return unsettled
+
+
+def _release_refused() -> None:
+    """Release the letters that needed a build. A group has one retry on that build, so this must come first."""
+    unsettled = _get_unsettled_sources()
+    try:
+        for _ in range(MAX_RELEASE_BATCHES):
+            if not refusals.release_deployed(except_sources=unsettled):
+                return
+    except DatabaseError as error:
+        if not is_timeout(error):
+            raise
+        log.warning("release_timed_out")
+
+
 def _get_source_builds() -> Iterator[tuple[str, str]]:
     """Yield each source that runs a single named build, with that build.
 
     That is the build of all its live workers or, for a source without workers, the build of its latest failure.
     """
     summaries = summarize_workers()
-    # After an outage of the dashboard, the workers of an old build may not have reconnected yet.
-    reconnected = Q(connected_since__gt=F("first_seen_at")) & Q(connected_since__gt=Now() - WORKER_TIMEOUT)
-    unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True))
-    # Workers whose token has ended cannot report their build, but still run tasks.
-    unsettled.update(SourceToken.objects.refused().values_list("source", flat=True))
+    unsettled = _get_unsettled_sources()
     for source, connector in load_all_connectors().items():
         if has_workers(connector):
             builds = [] if source in unsettled else summaries[source].builds

@@ -50,6 +50,7 @@ class Plan:
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
             holding it as a failure. Does not apply to tasks in `fail_on_logged_error`, or to `report_failure()`.
+        by_name: Let workers move the arguments of the letters that have one of `refused_signatures`.
         by_position: Send the letters that have one of `refused_signatures` without their parameter names.
         refused_signatures: Set when the run starts, because sending a letter removes its refusal.
         starts_at: The start time, or None to start immediately.
@@ -67,6 +68,7 @@ class Plan:
     include_held: bool = False
     skip_warned: bool = False
     accept_logged_errors: bool = False
+    by_name: bool = False
     by_position: bool = False
     refused_signatures: list[str] | None = None
     starts_at: datetime | None = None
@@ -84,13 +86,18 @@ class Plan:
             raise field_error("stop_share", _("must be more than 0 and at most 1"))
         _validate_integer("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
         _validate_integer("wait_seconds", self.wait_seconds, 0, MAX_WAIT_SECONDS)
-        for name in ("include_held", "skip_warned", "accept_logged_errors", "by_position"):
+        self._validate_letter_options()
+        if self.starts_at is not None and self.starts_at.tzinfo is None:
+            raise field_error("starts_at", _("must include a time zone"))
+
+    def _validate_letter_options(self) -> None:
+        for name in ("include_held", "skip_warned", "accept_logged_errors", "by_name", "by_position"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
         if self.duplicates not in Duplicates.values:
             raise field_error("duplicates", _("must be one of %(values)s") % {"values": ", ".join(Duplicates.values)})
-        if self.starts_at is not None and self.starts_at.tzinfo is None:
-            raise field_error("starts_at", _("must include a time zone"))
+        if self.by_name and self.by_position:
+            raise field_error("by_name", _("cannot be combined with a recovery by position"))
 
     @classmethod
     def from_json(cls, values: Mapping[str, Any]) -> Self:
@@ -167,6 +174,8 @@ class Plan:
             parts.append(_("skipping letters with warnings"))
         if self.accept_logged_errors:
             parts.append(_("accepting logged errors"))
+        if self.by_name:
+            parts.append(_("passing refused arguments by name"))
         if self.by_position:
             parts.append(_("passing refused arguments by position"))
         return parts

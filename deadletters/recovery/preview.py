@@ -12,7 +12,9 @@ from django.utils.translation import gettext_noop
 
 from deadletters.connectors.destinations import DEFAULT_EXCHANGE_NOTICE, UNNAMED_NOTICE
 from deadletters.display.sections import load_section
+from deadletters.letters.queries.detail import get_call_choices, get_letter
 from deadletters.letters.queries.notes import get_related_notes
+from deadletters.letters.tasks import CallChoice
 from deadletters.models import ItemState, Note, RecoveryRun, RunState
 from deadletters.operations.queries.workers import get_handled_lanes, get_workers
 from deadletters.recovery.queries import preview as queries
@@ -57,7 +59,8 @@ _RISK_LABELS = {
         gettext_noop("A worker may refuse their arguments"),
         gettext_noop(
             "Each has the same source, task and stored parameter names as a letter of this run that a worker has "
-            "refused. “Recover by position” applies to all of these letters, and to no others."
+            "refused. Recovering by name or by position applies to all of these letters, and to no others. The "
+            "refused ones are held, so include held letters to send them."
         ),
     ),
     "warnings": (
@@ -86,10 +89,10 @@ _RISK_LABELS = {
         gettext_noop("Recovery does not follow a new route, unless you choose its queue as the destination:"),
     ),
     "old_client": (
-        gettext_noop("A worker cannot check signatures or routes"),
+        gettext_noop("A worker has an old client"),
         gettext_noop(
-            "Its client passes arguments by position even if the parameters have changed, does not report where tasks "
-            "are routed now, keeps the sender's time limits, and publishes pickles without allow_pickle. Upgrade it."
+            "If the task's parameters have changed, an argument can reach the wrong one. Version 0.1.0 also reports "
+            "no routes, keeps the sender's time limits, and publishes pickles without allow_pickle. Upgrade it."
         ),
     ),
     "paused": (gettext_noop("Paused"), gettext_noop("The messages will wait for their queue to be resumed.")),
@@ -139,6 +142,7 @@ class Preview:
     identical_calls: IdenticalCalls | None
     unsendable: Unsendable | None
     risks: Sequence[Risk]
+    call_choices: Sequence[CallChoice] = ()
     scan_limit: int | None
     now: datetime
 
@@ -157,6 +161,8 @@ def build_preview(run_id: UUID) -> Preview:
     now = database_now()
     type_counts = _load(queries.count_by_type, run_id)
     errors = _load(queries.count_by_error, run_id)
+    run_risks = list(_find_risks(run_id, type_counts or (), errors, now))
+    has_refusals = any(risk.key == "refused" for risk in run_risks)
     return Preview(
         breakdowns=None if type_counts is None else list(_build_breakdowns(type_counts)),
         errors=errors,
@@ -164,7 +170,8 @@ def build_preview(run_id: UUID) -> Preview:
         stream_count=_load(queries.count_streams, run_id),
         identical_calls=_load(queries.count_identical_calls, run_id),
         unsendable=_load(queries.count_unsendable, run_id),
-        risks=list(_find_risks(run_id, type_counts or (), errors, now)),
+        risks=run_risks,
+        call_choices=(_load(_find_call_choices, run_id) or ()) if has_refusals else (),
         scan_limit=queries.MAX_ITEMS if _load(queries.is_truncated, run_id) else None,
         now=now,
     )
@@ -188,6 +195,11 @@ def count_identical_calls(run: RecoveryRun) -> IdenticalCalls | None:
 
 def _load(query: Callable[..., T], *args: Any) -> T | None:
     return load_section(f"preview: {query.__name__}", lambda: query(*args), seconds=SECTION_TIMEOUT_SECONDS).value
+
+
+def _find_call_choices(run_id: UUID) -> list[CallChoice]:
+    letters = (get_letter(row.letter_id) for row in queries.find_refused_signatures(run_id))
+    return [choice for letter in letters for choice in get_call_choices(letter)]
 
 
 def _build_breakdowns(type_counts: Sequence[TypeCount]) -> Iterator[Breakdown]:
@@ -218,7 +230,7 @@ def _find_risks(
         "paused": _load(risks.find_paused, type_counts, now),
         "rerouted": _load(risks.find_rerouted, run_id),
         "moved": _load(risks.find_moved, run_id, type_counts),
-        "old_client": _load(risks.find_old_clients, type_counts),
+        "old_client": _load(risks.find_old_clients, run_id, type_counts),
         "unreachable": _load(risks.find_unreachable, type_counts),
         "unclaimed": _load(risks.find_unclaimed, type_counts),
     }

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
+from django.db.models import Q
 from django.db.models.functions import Now
 from django.utils import timezone, translation
 from django.utils.translation import gettext as _
@@ -19,8 +20,10 @@ from uuid_utils.compat import uuid7
 
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits, authorize_selection
+from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common.text import make_storable
 from deadletters.connectors import destinations
+from deadletters.connectors.registry import load_all_connectors
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.rights import describe_sources, get_allowed_sources
@@ -183,8 +186,8 @@ def start(
         text = " ".join([message, *map(mask_text, run.warnings)])
         raise ValidationError({"acknowledge_warnings": ValidationError(text, code="has_warnings")})
 
-    if plan.by_position:
-        plan = replace(plan, refused_signatures=list(preview.count_by_refused_signature(run_id)))
+    if plan.by_name or plan.by_position:
+        plan = replace(plan, refused_signatures=_get_chosen_signatures(run_id, plan))
     reason = make_storable(reason)[:MAX_REASON_LENGTH] or run.reason
     store.update_run(run_id, plan=plan.as_json(), confirmed_at=Now(), starts_at=plan.starts_at or Now(), reason=reason)
     details = {"plan": plan.as_json(), "letters": waiting}
@@ -323,14 +326,36 @@ def _lock_unstarted(user: Any, run_id: UUID, row_version: int | None) -> tuple[A
 
 
 def _check_plan(user: Any, run: RecoveryRun, plan: Plan) -> None:
-    """Check that the user may choose the plan, and that the run's sources can confirm the successes it depends on."""
+    """Check that the user may choose the plan, and that its options can apply to the run's letters."""
+    waiting = run.items.filter(state=ItemState.WAITING)
+    is_celery_task = Q(origin__contains={"message_format": CELERY_FORMAT}, origin__isnull=False)
     if plan.duplicates == Duplicates.NEWEST:  # It gives up letters.
         authorize(user, permissions.TRIAGE, sources=run.sources)
+        # A Celery task without a call ID, such as a member of a chord, is known to be a call of its own.
+        letters = DeadLetter.objects.filter(pk__in=waiting.filter(call_id=None).values("dead_letter_id"))
+        if letters.exclude(is_celery_task).exists():
+            raise field_error("duplicates", _("cannot be closed, because some letters cannot be compared as calls"))
         if sources := describe_unconfirmed_calls(run):
             problem = _("cannot be closed, because no receipt would confirm a success in %(sources)s")
             raise field_error("duplicates", problem % {"sources": sources})
+    if plan.accept_logged_errors:
+        with_workers = [name for name, connector in load_all_connectors().items() if connector.kind.is_worker]
+        letters = DeadLetter.objects.filter(pk__in=waiting.values("dead_letter_id"))
+        if set(with_workers).isdisjoint(run.sources or ()) and not letters.filter(is_celery_task).exists():
+            raise field_error("accept_logged_errors", _("applies only to letters whose workers report logged errors"))
     if plan.wait_seconds and (refusal := probes.explain_refusal(run.sources or ())):
         raise field_error("wait_seconds", refusal)
+
+
+def _get_chosen_signatures(run_id: UUID, plan: Plan) -> list[str]:
+    """Return the signatures that `by_name` or `by_position` covers. Refuse a choice that no sent letter would get."""
+    option = "by_name" if plan.by_name else "by_position"
+    rows = [row for row in preview.find_refused_signatures(run_id) if plan.by_position or row.fits_by_name]
+    if not rows:
+        raise field_error(option, _("applies only if a worker's refusal of one of these letters offers that choice"))
+    if not plan.include_held and all(row.held == row.letters for row in rows):
+        raise field_error(option, _("would apply only to held letters, which the run does not include"))
+    return [row.signature for row in rows]
 
 
 def _state_error(message: str, code: str) -> ValidationError:

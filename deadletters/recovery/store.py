@@ -160,7 +160,8 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     if plan.refused_signatures:
         letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
         covered = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures)
-        RecoveryToken.objects.filter(dead_letter__in=covered, item_id__in=item_ids).update(by_position=True)
+        tokens = RecoveryToken.objects.filter(dead_letter__in=covered, item_id__in=item_ids)
+        tokens.update(by_name=plan.by_name, by_position=plan.by_position)
     skipped = counts.pop(None, 0)
     return counts, skipped
 

@@ -88,7 +88,8 @@ END $$;
 -- This is not a failure of the message, so the letter keeps its error and group, and the token stores the refusal. The
 -- letter is held, unless its destination was only unavailable. It does not change if it has been closed, or sent again.
 --
--- p_refusals: array of {token_id, code, text}. The code of a refusal by the sender is a Cause.
+-- p_refusals: array of {token_id, code, text}. The code of a refusal by the sender is a Cause. A consumer's also has
+--     source, and can have build, parameters and fits_by_name.
 -- p_is_from_consumer: the refusal is the outcome of a message that has arrived.
 -- Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_refuse(p_refusals jsonb, p_is_from_consumer boolean, p_now timestamptz DEFAULT clock_timestamp())
@@ -105,6 +106,14 @@ BEGIN
     FOR v_refusal IN SELECT jsonb_array_elements(p_refusals) LOOP
         UPDATE deadletters_recovery_tokens t
            SET refusal_code = v_refusal ->> 'code', refusal_text = v_refusal ->> 'text',
+               refusal_source = v_refusal ->> 'source', refusal_parameters = v_refusal ->> 'parameters',
+               fits_by_name = v_refusal @> '{"fits_by_name": true}',
+               -- An older client does not name its build, but there may have been only one since the recovery began.
+               refusal_build = coalesce(v_refusal ->> 'build', (
+                   SELECT min(w.build) FROM deadletters_source_workers w
+                    WHERE w.source = v_refusal ->> 'source'
+                      AND w.last_seen_at > t.issued_at - CASE WHEN w.is_stopped THEN interval '0' ELSE interval '1 minute' END
+                   HAVING min(w.build) = max(w.build))),
                refused_at = CASE WHEN p_is_from_consumer THEN p_now END
          WHERE t.id = (v_refusal ->> 'token_id')::bigint AND t.refused_at IS NULL
            AND (p_is_from_consumer OR num_nonnulls(t.failed_at, t.confirmed_at) = 0)
@@ -116,6 +125,24 @@ BEGIN
          WHERE i.item_id = v_token.item_id
            AND (i.state IN ('sent', 'timed_out', 'redelivered') AND i.cycle < v_token.cycle) IS TRUE;
 
+        v_hold_reason := CASE
+            WHEN v_token.refusal_parameters IS NOT NULL THEN 'refused'
+            WHEN p_is_from_consumer AND v_token.refusal_code IN ({{needs_build_refusals}}) THEN 'needs_build'
+            WHEN p_is_from_consumer THEN 'refused'
+            WHEN v_token.sent_at IS NOT NULL THEN 'no_outcome'
+            WHEN v_token.refusal_code NOT IN ('attempts_exhausted', 'delay_cap') THEN 'refused' END;
+        v_event := CASE WHEN v_hold_reason IS NULL THEN 'withdraw' WHEN v_hold_reason = 'no_outcome' THEN 'time_out'
+                        ELSE 'refuse' END;
+
+        -- The policy gets its recovery back. That cannot loop, because the letter is held.
+        UPDATE deadletters_occurrences o SET is_recovery_counted = false
+         WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number
+           AND v_event = 'refuse' AND o.is_recovery_counted AND o.recovery_sent_at <= v_token.issued_at;
+        IF FOUND THEN
+            UPDATE wh_dead_letters l SET recovery_attempts = greatest(l.recovery_attempts - 1, 0)
+             WHERE l.dead_letter_id = v_token.dead_letter_id;
+        END IF;
+
         UPDATE wh_dead_letters l SET cycle = v_token.cycle
          WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
            AND v_token.cycle >= l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer;
@@ -124,13 +151,6 @@ BEGIN
          WHERE o.dead_letter_id = v_token.dead_letter_id AND o.number = v_token.occurrence_number
            AND o.recovery_sent_at IS NOT NULL AND num_nonnulls(v_token.failed_at, v_token.confirmed_at) = 0;
 
-        v_hold_reason := CASE
-            WHEN p_is_from_consumer AND v_token.refusal_code IN ({{needs_build_refusals}}) THEN 'needs_build'
-            WHEN p_is_from_consumer THEN 'refused'
-            WHEN v_token.sent_at IS NOT NULL THEN 'no_outcome'
-            WHEN v_token.refusal_code NOT IN ('attempts_exhausted', 'delay_cap') THEN 'refused' END;
-        v_event := CASE WHEN v_hold_reason IS NULL THEN 'withdraw' WHEN v_hold_reason = 'no_outcome' THEN 'time_out'
-                        ELSE 'refuse' END;
         PERFORM deadletters_apply_event(ARRAY[v_token.dead_letter_id], v_event, p_now, v_hold_reason);
     END LOOP;
 END $$;

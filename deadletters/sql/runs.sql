@@ -26,7 +26,7 @@ CREATE FUNCTION deadletters_hash_edit(p_letter uuid) RETURNS bytea LANGUAGE sql 
 $$;
 
 -- Returns the value that letters share if they would make the same call at p_destination. See connectors/celery/calls.py.
--- It is NULL unless the letter is a task of Celery or django.tasks, and for a letter of a stream, which has its own order.
+-- It is NULL unless the letter is a task of Celery, django.tasks or a remote source, and for a letter of a stream.
 CREATE FUNCTION deadletters_get_call_id(p_letter wh_dead_letters, p_destination text) RETURNS uuid
 LANGUAGE sql STABLE AS $$
     SELECT md5(CASE

@@ -33,6 +33,7 @@ from deadletters.client.error_classes import list_error_classes
 from deadletters.client.hooks.caught import CaughtErrors, current_errors
 from deadletters.client.hooks.chords import avoid_second_count
 from deadletters.client.messaging.messages import (
+    BY_NAME_HEADER,
     PARAMETERS_HEADER,
     RECOVERED_TASK_HEADER,
     REDELIVERED_HEADER,
@@ -273,6 +274,8 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
             headers[REPLACEMENT_HEADER] = task_id
         elif recovery.parameters:
             headers[PARAMETERS_HEADER] = recovery.parameters
+            if recovery.by_name:
+                headers[BY_NAME_HEADER] = "1"
 
 
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:

@@ -35,9 +35,10 @@ from deadletters.client.hooks.attempts import (
     TraceResult,
     take_outcome,
 )
-from deadletters.client.messaging.binding import SignatureChanged, bind_call, bind_workflow, update_parameters
+from deadletters.client.messaging.binding import ArgumentsMoved, SignatureChanged, bind_message, update_parameters
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import (
+    BY_NAME_HEADER,
     EXPECTED_KEY,
     PARAMETERS_HEADER,
     REASON_HEADER,
@@ -77,6 +78,10 @@ UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error
 SIGNATURE_REFUSAL = (
     "{} Recover by position only if the arguments are already right, also for every other step of a workflow. "
     "Otherwise change the task, or edit the arguments: a new argument must be given as a keyword."
+)
+MOVED_REFUSAL = (
+    "{} Recover by name if the sender had the old signature, or by position if it had the new one. "
+    "You can also edit the arguments into keywords."
 )
 UNREGISTERED_REFUSAL = (
     "The worker has no task named {}. If the task was renamed, register it under its old name too. If it has moved "
@@ -164,6 +169,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     """See `Recovery.parameters`."""
     refusal = ""
     """Why a recovered task must not run."""
+    choice: dict[str, Any] | None = None
+    """The fields of that refusal that let a person choose a call."""
 
     def __init__(self, message: Message, *args: Any, **kwargs: Any) -> None:
         if skips_workflow(message):  # Here, because this process tells the workflow about a time limit or a crash.
@@ -186,6 +193,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 with _log_errors():
                     self.extend_time_limits()
             self.request_dict.pop(PARAMETERS_HEADER, None)
+            self.request_dict.pop(BY_NAME_HEADER, None)
             self.recovery = self.recovery._replace(parameters=self.parameters)
 
     def extend_time_limits(self) -> None:
@@ -207,8 +215,11 @@ class CapturingRequest(Request):  # type: ignore[misc]
             args, kwargs, workflow = decode_call(message)
             if not (isinstance(args, list | tuple) and isinstance(kwargs, dict)):
                 return {}  # Celery reports an invalid body.
-            args, kwargs = bind_call(task, stored, args, kwargs)
-            bind_workflow(task.app, stored, workflow)
+            args, kwargs = bind_message(task, stored, args, kwargs, workflow, by_name=BY_NAME_HEADER in message.headers)
+        except ArgumentsMoved as error:
+            self.refusal = (MOVED_REFUSAL if error.fits_by_name else SIGNATURE_REFUSAL).format(error)
+            self.choice = {"parameters": self.parameters, "fits_by_name": error.fits_by_name}
+            return {}
         except Exception as error:  # Any exception here would stop the worker.
             is_expected = isinstance(error, SignatureChanged)
             reason = error if is_expected else f"The call could not be checked ({type(error).__name__})."
@@ -263,7 +274,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         """Also keep a task out of the pool if it is refused, or has reached `max_worker_deaths`."""
         if self.refusal and self.recovery:
             if not self.acknowledged:
-                self.consumer.refuse(self.type, self.recovery, SIGNATURE_CHANGED, self.refusal)
+                self.consumer.refuse(self.type, self.recovery, SIGNATURE_CHANGED, self.refusal, **(self.choice or {}))
                 state.task_ready(self)
                 self.acknowledge()
             return True
@@ -652,11 +663,11 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
         """Also return the queues that the worker has stopped consuming, because their tasks may still be running."""
         return list({queue.name: queue for queue in (*self.earlier_queues, *self.get_queues())}.values())
 
-    def refuse(self, task_name: str, recovery: Recovery, code: str, text: str) -> None:
+    def refuse(self, task_name: str, recovery: Recovery, code: str, text: str, **fields: Any) -> None:
         """Report a recovery that this worker does not run. Its result and its workflow stay as they are."""
         log.warning("Refused the recovery of %s[%s]: %s", task_name, recovery.task_id, text)
         with _log_errors():
-            self.capture.add_refusal(task_name=task_name, token=recovery.token, code=code, text=text)
+            self.capture.add_refusal(task_name=task_name, token=recovery.token, code=code, text=text, **fields)
 
     def on_unknown_task(self, body: Any, message: Message, exc: KeyError) -> None:
         decoded = None if "task" in message.headers else message.payload  # Celery has decoded and cached it.

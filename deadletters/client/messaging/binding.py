@@ -1,13 +1,12 @@
-"""Fit a stored call to the signature that its task has now. See `common.calls` for the stored names."""
+"""Fit a stored call to the signature that its task has now. See `common.calls` for the stored names.
 
-import ast
-import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from functools import lru_cache
-from inspect import Parameter, Signature, getargs, getsource
+The names are those of the worker where the task failed. Its sender may already have had the new signature, so only a
+person can tell whether an argument belongs to its stored name or to its position.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from inspect import Parameter, Signature
 from itertools import islice
-from textwrap import dedent
-from types import CodeType
 from typing import Any
 
 from celery import Celery, Task
@@ -16,7 +15,6 @@ from deadletters.common.calls import describe_parameters, get_linked_parameters,
 
 _TRANSPARENT_PACKAGES = ("celery", "contextlib", "sentry_sdk")
 """Their wrappers pass on exactly the arguments that they get."""
-_NEXT_CALL = r"self\.run\(|super\([\w, ]*\)\.__call__\(|[\w.]+\.__call__\(self, "
 _PLAIN_TYPES = (type(None), bool, int, float, str)
 """A default of these types can fill a gap between positional arguments, because every serializer keeps it."""
 _ROW_TASKS = ("celery.map", "celery.starmap", "celery.chunks")
@@ -29,8 +27,41 @@ class SignatureChanged(ValueError):
     """A call does not fit its task with certainty. The message names parameters, but never their values."""
 
 
+class ArgumentsMoved(SignatureChanged):
+    """An argument's position now has another name, and the call fits by name, by position or both."""
+
+    fits_by_name = False
+
+
+def bind_message(
+    task: Task,
+    parameters: str,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    workflow: Mapping[str, Any],
+    *,
+    by_name: bool,
+) -> tuple[list[Any], dict[str, Any]]:
+    """Apply `bind_call` and `bind_workflow`. Of an `ArgumentsMoved`, also find out whether `by_name` would end it."""
+    try:
+        call = bind_call(task, parameters, args, kwargs, by_name=by_name)
+        bind_workflow(task.app, parameters, workflow, by_name=by_name)
+    except ArgumentsMoved as error:
+        if not by_name:
+            bind_message(task, parameters, args, kwargs, workflow, by_name=True)
+            error.fits_by_name = True
+        raise
+    return call
+
+
 def bind_call(
-    task: Task, parameters: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, prepended: int = 0
+    task: Task,
+    parameters: str,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    *,
+    prepended: int = 0,
+    by_name: bool = True,
 ) -> tuple[list[Any], dict[str, Any]]:
     """Return arguments that give each value to the parameter that had it when the names were stored.
 
@@ -40,46 +71,50 @@ def bind_call(
         args: The positional arguments. They stay positional where that is possible.
         kwargs: The keyword arguments.
         prepended: The number of results that Celery has yet to put in front of `args`.
+        by_name: An argument may move. Otherwise that raises `ArgumentsMoved`.
 
     Raises:
         SignatureChanged: The task must not be called.
     """
     if task.name in _ROW_TASKS:
-        return list(args), _bind_rows(task, parameters, kwargs)
+        return list(args), _bind_rows(task, parameters, kwargs, by_name=by_name)
     stored, current = parameters.partition(";")[0], describe_parameters(task.run)
     if not stored or (signature := read_signature(task.run)) is None:
         return list(args), dict(kwargs)
-    old, new, wrappers = stored.split(", "), current.split(", "), list(_find_wrappers(task))
+    old, new, is_wrapped = stored.split(", "), current.split(", "), _is_wrapped(task)
+    count = prepended + len(args)
+    # A wrapper may supply the first parameters itself, in which case the arguments belong to later names.
+    reach = max(count, len([name for name in old if name not in kwargs])) if is_wrapped and count else count
+    has_moved = _has_moved(stored, current, reach)
+    change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
+    if has_moved and not by_name:
+        raise ArgumentsMoved(f"The task {task.name} {change}.{_describe_positions(task, stored, kwargs)}")
+
+    # A wrapper may have supplied these all along. The names of keyword-only parameters are not stored.
+    supplied = [name for name in signature.parameters if name in old or name not in new] if is_wrapped else None
+    positions = list(range(len(args)))
+    keywords: dict[str, int] = {}
     try:
-        positions, keywords = layout = _arrange(old, new, signature, prepended, len(args))
-        if wrappers and new[: len(old)] != old:
-            # A wrapper may supply the first parameters itself, in which case the arguments belong to later names.
-            unused = [name for name in old[prepended + len(args) :] if name not in kwargs]
-            offsets = range(prepended + 1, prepended + len(unused) + 1) if prepended or args else ()
-            if any(_arrange(old, new, signature, offset, len(args)) != layout for offset in offsets) or (
-                positions != list(range(len(args))) and any(wrappers)
-            ):
-                raise SignatureChanged("A decorator or base class may add or remove arguments.")
+        if has_moved:
+            positions, keywords = _arrange(old, new, signature, prepended, len(args), is_wrapped=is_wrapped)
         _check_kwargs(signature, kwargs, old, keywords)
-        # A wrapper may have supplied these all along. The names of keyword-only parameters are not stored.
-        supplied = [name for name in signature.parameters if name in old or name not in new]
-        _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied if wrappers else None)
+        _check_fit(signature, prepended + len(positions), [*keywords, *kwargs], supplied)
     except SignatureChanged as error:
-        change = f"took ({stored}) and now takes ({current})" if stored != current else "does not accept this call"
-        effect = _describe_positions(task, stored, kwargs)
-        raise SignatureChanged(f"The task {task.name} {change}. {error}{effect}") from None
+        text = f"The task {task.name} {change}. {error}{_describe_positions(task, stored, kwargs)}"
+        has_choice = has_moved and (is_wrapped or _fits_by_position(signature, count, kwargs))
+        raise (ArgumentsMoved if has_choice else SignatureChanged)(text) from None
     values = [args[index] for index in positions]
     moved = {name: args[index] for name, index in keywords.items()}
     # A task that retries with its own `args` or `kwargs` would repeat or lose a value that has become a keyword.
     for name, parameter in list(signature.parameters.items())[len(values) :]:
         has_value = name in moved or (name not in kwargs and type(parameter.default) in _PLAIN_TYPES)
-        if wrappers or prepended or not has_value or moved.keys().isdisjoint(new):
+        if is_wrapped or prepended or not has_value or moved.keys().isdisjoint(new):
             break
         values.append(moved.pop(name, parameter.default))
     return values, moved | dict(kwargs)
 
 
-def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any]) -> None:
+def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any], *, by_name: bool = True) -> None:
     """Apply `bind_call`, in place, to the later steps of a workflow whose parameters have changed."""
     changed = {
         name: stored
@@ -98,12 +133,14 @@ def bind_workflow(app: Celery, parameters: str, workflow: Mapping[str, Any]) -> 
             case {"task": str(name), "args": args, "kwargs": dict(kwargs), "options": dict(options)}:
                 pending += [options.get("link"), options.get("chord")]
                 if name in _ROW_TASKS:
-                    step["kwargs"] = _bind_rows(app.tasks[name], parameters, kwargs)
+                    step["kwargs"] = _bind_rows(app.tasks[name], parameters, kwargs, by_name=by_name)
                 elif step.get("subtask_type"):
                     pending += [kwargs.get(key) for key in ("tasks", "header", "body")]
                 elif name in changed:
                     task, results = app.tasks[name], 0 if step.get("immutable") else 1
-                    step["args"], step["kwargs"] = bind_call(task, changed[name], args, kwargs, prepended=results)
+                    step["args"], step["kwargs"] = bind_call(
+                        task, changed[name], args, kwargs, prepended=results, by_name=by_name
+                    )
 
 
 def update_parameters(task: Task, parameters: str) -> str:
@@ -115,17 +152,17 @@ def update_parameters(task: Task, parameters: str) -> str:
     )
 
 
-def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any]) -> dict[str, Any]:
+def _bind_rows(caller: Task, parameters: str, kwargs: Mapping[str, Any], *, by_name: bool) -> dict[str, Any]:
     """Apply `bind_call` to each row in the keyword arguments of one of `_ROW_TASKS`."""
     name = kwargs.get("task", {}).get("task")
     stored, task = get_linked_parameters(parameters).get(name), caller.app.tasks.get(name)
     if not stored or task is None or stored == describe_parameters(task.run):
         return dict(kwargs)
     is_map = caller.name == "celery.map"
-    calls = [bind_call(task, stored, [row] if is_map else row, {}) for row in kwargs["it"]]
+    calls = [bind_call(task, stored, [row] if is_map else row, {}, by_name=by_name) for row in kwargs["it"]]
     if any(keywords or (is_map and len(args) != 1) for args, keywords in calls):
         reason = f"The task {name} no longer takes ({stored}), and {caller.name} cannot pass keywords."
-        raise SignatureChanged(reason + _describe_positions(task, stored, {}))
+        raise ArgumentsMoved(reason + _describe_positions(task, stored, {}))
     return {**kwargs, "it": [args[0] if is_map else args for args, _ in calls]}
 
 
@@ -139,18 +176,22 @@ def _describe_positions(task: Task, stored: str, kwargs: Mapping[str, Any]) -> s
     count = max(stored.count(","), current.count(",")) + 1
     pairs = dict.fromkeys(zip(name_positions(stored, count), name_positions(current, count), strict=True))
     moves = ", ".join(f"{old} as {new or 'an extra argument'}" for old, new in pairs if old not in ("", new, *kwargs))
-    doubt = ", unless a decorator shifts them" if list(_find_wrappers(task)) else ""
+    doubt = ", unless a decorator shifts them" if _is_wrapped(task) else ""
     effect = f"the task would get {moves}" if moves else "no argument would move"
     return f" By position, {effect}{doubt}." + (" Keywords keep their old names." if kwargs else "")
 
 
+def _has_moved(stored: str, current: str, count: int) -> bool:
+    """Return True if any of the first `count` positions has lost its name."""
+    pairs = zip(name_positions(stored, count), name_positions(current, count), strict=True)
+    return any(old not in ("", new) and not (old.startswith("*") and new.startswith("*")) for old, new in pairs)
+
+
 def _arrange(
-    old: list[str], new: list[str], signature: Signature, offset: int, count: int
+    old: list[str], new: list[str], signature: Signature, offset: int, count: int, *, is_wrapped: bool
 ) -> tuple[list[int], dict[str, int]]:
     """Return the indexes of the arguments to pass by position and by keyword. `offset` other values precede them."""
     names, new_names = (name_positions(", ".join(each), offset + count) for each in (old, new))
-    if all(a in (b, "") or a[0] == b[:1] == "*" for a, b in zip(names, new_names, strict=True)):
-        return list(range(count)), {}
     if not all(name.isidentifier() for name in names):
         raise SignatureChanged("Some arguments have no names.")
     if names[:offset] != new_names[:offset]:
@@ -158,7 +199,8 @@ def _arrange(
     keywords = {name: index for index, name in enumerate(names[offset:])}
     positions = []
     for name in new[offset:]:
-        if name not in keywords:
+        # If a wrapper shifts the arguments, keywords raise TypeError where positions would reach other parameters.
+        if is_wrapped or name not in keywords:
             break
         positions.append(keywords.pop(name))
     for name in keywords:
@@ -199,31 +241,28 @@ def _check_fit(signature: Signature, count: int, keywords: Collection[str], supp
             raise SignatureChanged(f"Python would raise TypeError: {error}.") from None
 
 
-def _find_wrappers(task: Task) -> Iterator[bool]:
-    """For each function that may change the task's arguments, yield whether it takes any by position for itself."""
-    if type(task).before_start is not Task.before_start:
-        yield False
-    calls = [vars(cls)["__call__"] for cls in type(task).__mro__ if "__call__" in vars(cls)]
-    for index, function in enumerate([task.run, *calls]):
-        for _ in range(_MAX_WRAPPERS):
-            wrapped, code = getattr(function, "__wrapped__", None), getattr(function, "__code__", None)
-            module = getattr(function, "__globals__", {}).get("__name__", "")  # `wraps` overwrites `__module__`.
-            is_transparent = module.partition(".")[0] in _TRANSPARENT_PACKAGES or (index and _only_delegates(code))
-            if (wrapped or index) and not is_transparent:
-                yield bool(code and set(code.co_varnames[: code.co_argcount]) - {"self", "task"})
-            if (function := wrapped) is None:
-                break
-
-
-@lru_cache
-def _only_delegates(code: CodeType) -> bool:
-    """Return True if the source of a `__call__` uses its arguments only to pass them to the task, as Flask's does."""
+def _fits_by_position(signature: Signature, count: int, keywords: Collection[str]) -> bool:
     try:
-        nodes = list(ast.walk(ast.parse(dedent(getsource(code)))))
-    except (OSError, SyntaxError, TypeError):
+        _check_fit(signature, count, keywords, None)
+    except SignatureChanged:
         return False
-    own, args, kwargs = getargs(code)
-    pattern = rf"({_NEXT_CALL})\*{args}, \*\*{kwargs}\)"
-    calls = sum(isinstance(node, ast.Call) and bool(re.fullmatch(pattern, ast.unparse(node))) for node in nodes)
-    uses = sum(isinstance(node, ast.Name) and node.id in (args, kwargs) for node in nodes)
-    return own == ["self"] and uses == 2 * calls > 0
+    return True
+
+
+def _is_wrapped(task: Task) -> bool:
+    """Return True if a decorator or a base class gets the arguments before the task does."""
+    wrappers = _list_layers(task.run)[:-1]
+    for cls in type(task).__mro__:
+        if "__call__" in vars(cls):
+            wrappers += _list_layers(vars(cls)["__call__"])
+    # `wraps` overwrites `__module__`.
+    packages = {getattr(each, "__globals__", {}).get("__name__", "").partition(".")[0] for each in wrappers}
+    return type(task).before_start is not Task.before_start or not packages.issubset(_TRANSPARENT_PACKAGES)
+
+
+def _list_layers(function: Any) -> list[Any]:
+    """Return a function and those that it wraps, outermost first."""
+    layers = [function]
+    while len(layers) < _MAX_WRAPPERS and hasattr(layers[-1], "__wrapped__"):
+        layers.append(layers[-1].__wrapped__)
+    return layers

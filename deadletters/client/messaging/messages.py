@@ -14,7 +14,9 @@ from deadletters.common.tokens import TOKEN_HEADER
 EXPECTED_KEY = "listed_in_throws"
 """The key of a failure's detail that is true if the task lists the exception in `throws`."""
 SIGNATURE_CHANGED = "signature_changed"
-"""The code of the only refusal that a recovery by position overrides."""
+"""The code of the only refusal that a recovery by name or by position overrides."""
+MOVES_CHECK = "moved_arguments"
+"""Among a worker's checks, says that it moves no argument unless a person has chosen that."""
 CELERY_FORMAT = "celery"
 """The `message_format` of a task."""
 JSON_TYPE, MSGPACK_TYPE = READABLE_TYPES = ("application/json", "application/x-msgpack")
@@ -33,6 +35,8 @@ WORKFLOW_SENT_HEADER = "deadletters-workflow-sent"
 """The ID of a task whose workflow Celery has already continued. Its letter keeps this header for every recovery."""
 PARAMETERS_HEADER = "deadletters-parameters"
 """The parameter names for which the arguments of a recovered task were written. See `common.calls`."""
+BY_NAME_HEADER = "deadletters-by-name"
+"""Present if a person has confirmed those names, so that arguments may move to keep them."""
 REASON_HEADER = "deadletters-reason"
 """The `SourceReason` of a recovered task's last failure. A dashboard that sends it also accepts refusals."""
 ORIGINAL_PROPERTY = "deadletters"
@@ -88,6 +92,7 @@ class Recovery(NamedTuple):
     is_replacement: bool = False
     parameters: str = ""
     """The names to which this worker has bound the call. A retry needs them, because it may reach another release."""
+    by_name: bool = False
 
     @classmethod
     def from_headers(cls, headers: Mapping[str, Any], task_id: str | None) -> "Recovery | None":
@@ -96,7 +101,7 @@ class Recovery(NamedTuple):
         recovered_id = headers.get(RECOVERED_TASK_HEADER) or task_id  # Missing if the task had no readable ID.
         is_replacement = task_id is not None and headers.get(REPLACEMENT_HEADER) == task_id
         if token and isinstance(token, str) and (is_replacement or recovered_id == task_id):
-            return cls(token, recovered_id, is_replacement)
+            return cls(token, recovered_id, is_replacement, by_name=BY_NAME_HEADER in headers)
         return None
 
 

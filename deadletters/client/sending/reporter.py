@@ -14,6 +14,7 @@ from kombu.entity import Queue
 
 from deadletters.client import check_task
 from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses
+from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.recoveries import list_own_destinations
 from deadletters.client.storage.capture import Capture
@@ -242,7 +243,7 @@ class Reporter(threading.Thread):
             "dropped": self.spool.count_dropped(),
             "warnings": [*self.capture.find_warnings(), *filter(None, errors)],
             "is_stopped": is_stopped,
-            "checks": ["signature", check_task.NAME],
+            "checks": ["signature", MOVES_CHECK, check_task.NAME],
             "fail_on_logged_error": list(self.capture.options.fail_on_logged_error),
         }
         self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())

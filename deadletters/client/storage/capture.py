@@ -279,9 +279,10 @@ class Capture:
         self.spool.add({"kind": "receipt", "token": token, "type": task_name, "succeeded_at": now})
         self.wakeup.set()
 
-    def add_refusal(self, *, task_name: str, token: str, code: str, text: str) -> None:
+    def add_refusal(self, *, task_name: str, token: str, code: str, text: str, **fields: Any) -> None:
         """Record that a recovered task was discarded before it ran. `text` tells an operator what to do."""
-        self.spool.add({"kind": "refusal", "token": token, "type": task_name, "code": code, "text": text})
+        record = {"kind": "refusal", "token": token, "type": task_name, "code": code, "text": text, "build": self.build}
+        self.spool.add(record | fields)
         self.wakeup.set()
 
     def add_success(self, task_id: str) -> None:

@@ -1,4 +1,4 @@
-"""Compute the digest that identical calls of a Celery task share. See `recovery.duplicates` for its use.
+"""Compute the digest that identical calls of a task share. See `recovery.duplicates` for its use.
 
 The digest covers unmasked values, so it would confirm a guessed secret. Never show or export it.
 """
@@ -48,6 +48,21 @@ def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -
         return sha256(json.dumps(parts, sort_keys=True, default=repr).encode()).hexdigest()[:32]
     except (RecursionError, TypeError, ValueError):  # For example, MessagePack keys that cannot be sorted.
         return None
+
+
+def compute_message_digest(
+    name: str, body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]
+) -> str | None:
+    """Return the digest of a call in a format other than Celery's, of which only the tracing headers are ignored.
+
+    An empty message has none, because its ID may be what names the work.
+    """
+    if body in (b"", b"{}", b"[]", b"null"):
+        return None
+    # Celery's header names, such as "lang", can mean anything here.
+    kept = _get_application_headers(headers) | {key: headers[key] for key in PROTOCOL_HEADERS & headers.keys()}
+    parts = [name, typed_json.encode(kept), typed_json.encode(dict(properties))]
+    return sha256(json.dumps(parts, sort_keys=True).encode() + body).hexdigest()[:32]
 
 
 def _get_application_headers(headers: Mapping[str, Any]) -> dict[str, Any]:

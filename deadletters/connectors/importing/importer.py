@@ -19,7 +19,8 @@ from deadletters.connectors.base import Batch, Connector, ConnectorError, Receip
 from deadletters.connectors.importing import deaths
 from deadletters.connectors.importing.salvage import store_or_salvage
 from deadletters.connectors.importing.storage import ImportOutcome, lock_imports, save_successes, warn_of_successes
-from deadletters.connectors.receipts import find_tokens, store_receipts, store_refusals
+from deadletters.connectors.receipts import find_tokens, store_receipts
+from deadletters.connectors.refusals import store_refusals
 from deadletters.models import ConnectorState, DeadLetter
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate

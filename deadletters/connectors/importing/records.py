@@ -99,7 +99,8 @@ def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
                 succeeded_at=_read_utc_time(values, "succeeded_at"),
             )
         case "refusal":
-            return Refusal(**read_fields(record, dict.fromkeys(Refusal._fields, str), required=Refusal._fields))
+            types: dict[str, type] = {**dict.fromkeys(Refusal._fields, str), "fits_by_name": bool}
+            return Refusal(**read_fields(record, types, required=("token", "code", "text")))
         case "success":
             values = read_fields(record, {"id": str, "succeeded_at": str}, required=("id",))
             return Success(values["id"], _read_utc_time(values, "succeeded_at"))

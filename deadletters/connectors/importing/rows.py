@@ -10,7 +10,7 @@ from uuid import uuid5
 
 from uuid_utils.compat import uuid7
 
-from deadletters.client.messaging.messages import PARAMETERS_HEADER, REASON_HEADER
+from deadletters.client.messaging.messages import BY_NAME_HEADER, CELERY_FORMAT, PARAMETERS_HEADER, REASON_HEADER
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
@@ -19,8 +19,8 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
-from deadletters.connectors.base import Connector, ImportedMessage
-from deadletters.connectors.celery.calls import compute_digest
+from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
+from deadletters.connectors.celery.calls import compute_digest, compute_message_digest
 from deadletters.connectors.importing.matching import (
     MAX_TYPE_LENGTH,
     NAMESPACE,
@@ -106,6 +106,13 @@ class RowBuilder:
             "recovered_number": letter.occurrence_count,
         }
 
+    def compute_call(self, arrival: Arrival, headers: dict[str, Any]) -> str | None:
+        """Return the digest that identical calls share, or None if the message is not known to be a call."""
+        message = arrival.message
+        if self.connector.kind is SourceKind.REMOTE_WORKER and message.message_format != CELERY_FORMAT:
+            return compute_message_digest(message.type, message.body, headers, message.properties)
+        return compute_digest(arrival.task, message.body, headers) if arrival.task else None
+
     def describe_message(self, arrival: Arrival, letter: Candidate | None) -> dict[str, Any]:
         message, name = arrival.message, self.connector.name
         worker_view = None
@@ -118,7 +125,7 @@ class RowBuilder:
         headers = {
             key: value
             for key, value in message.headers.items()
-            if key not in (TOKEN_HEADER, PARAMETERS_HEADER, REASON_HEADER)
+            if key not in (TOKEN_HEADER, PARAMETERS_HEADER, BY_NAME_HEADER, REASON_HEADER)
         }
         metadata = {"headers": typed_json.encode(headers), "properties": typed_json.encode(message.properties)}
         if parameters := get_parameters({"parameters": message.parameters}):
@@ -140,7 +147,7 @@ class RowBuilder:
             "message_format": message.message_format or self.connector.message_format,
             "identity": arrival.identity,
             "digest": arrival.digest,
-            "call": arrival.task and compute_digest(arrival.task, message.body, headers),
+            "call": self.compute_call(arrival, headers),
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
             "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in warnings],

@@ -125,6 +125,7 @@ def claim(
                 "headers": letter.add_headers(metadata["headers"]),
                 "properties": metadata["properties"],
                 "is_edited": letter.is_edited,
+                "parameters": letter.parameters or "",
             }
         )
     if results:

@@ -20,6 +20,7 @@ from deadletters.connectors.celery import task_queues
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries.versions import get_versions
+from deadletters.letters.tasks import CallChoice, describe_choices
 from deadletters.models import (
     DeadLetter,
     DeadLetterPayload,
@@ -31,7 +32,7 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryStatus,
 )
-from deadletters.payloads.letters import mask_letter, with_contents
+from deadletters.payloads.letters import MaskedLetter, mask_letter, with_contents
 from queues.core.messages import as_uuid, stream_uuid
 from queues.core.sources import INBOX, PERSPECTIVES
 from queues.masking.quoted import Secrets
@@ -69,7 +70,8 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)
-    letter.masked_view = mask_letter(copy(letter))  # The copy keeps the original error.
+    new_parameters = letter.refused_token and letter.refused_token.refusal_parameters
+    letter.masked_view = MaskedLetter(copy(letter), new_parameters=new_parameters)  # The copy keeps the original error.
     letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
     if letter.refusal:
         letter.refused_token.refusal_text = letter.masked_view.secrets.hide(letter.refusal)
@@ -84,6 +86,11 @@ def get_notices(letter: DeadLetter) -> dict[str, Any]:
         return {"notices": [], "new_route": None}
     new_route = task_queues.find_new_route(letter) if letter.is_celery_task else None
     return {"notices": destinations.get_notices(letter), "new_route": new_route}
+
+
+def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
+    """Return the calls between which a person has to choose, for a letter from `get_letter`."""
+    return describe_choices(letter.message_type, mask_letter(letter), fits_by_name=letter.fits_by_name)
 
 
 def get_secrets(letter: DeadLetter) -> Secrets:

@@ -17,6 +17,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_letter
 from deadletters.client.messaging.messages import SIGNATURE_CHANGED
 from deadletters.connectors import destinations
+from deadletters.connectors.refusals import release_rerouted
 from deadletters.core import permissions, transitions
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.transitions import RecoverResult
@@ -67,6 +68,7 @@ def recover(
     row_version: int | None = None,
     destination: str = "",
     acknowledge_warnings: bool = False,
+    by_name: bool = False,
     by_position: bool = False,
 ) -> RecoverResponse:
     """Send a letter's message back to its queue. A request that the letter's state rejects is audited too.
@@ -78,20 +80,21 @@ def recover(
         row_version: The version of the letter that the user saw.
         destination: First choose this queue. See `choose_destination`.
         acknowledge_warnings: The user has read the letter's warnings. Without it, a letter that has any is not sent.
+        by_name: Let the worker move arguments, so that they keep their stored names.
         by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
 
     Raises:
         PermissionDenied: The user may not recover letters.
         DeadLetter.DoesNotExist: There is no such letter.
         StaleChange: The letter no longer has `row_version`, or that version had another destination.
-        ValidationError: `by_position` is set, but no worker has refused the arguments.
+        ValidationError: No worker's refusal offers the choice of `by_name` or `by_position`.
     """
     action = ACTIONS["recover"]
     actor = authorize_letter(user, action.permission, dead_letter_id)
     letter = _lock_letter(dead_letter_id, row_version)
     blocking_status = action.get_blocking_status(letter)
-    if by_position and not blocking_status and letter.refusal_code != SIGNATURE_CHANGED:
-        raise field_error("by_position", _("applies only after a worker has refused the task's arguments"))
+    if not blocking_status:
+        _check_call_choice(letter, by_name=by_name, by_position=by_position)
     if destination and not blocking_status:
         choose_destination(dead_letter_id=letter.pk, user=user, destination=destination, reason=reason)
         letter = _lock_letter(letter.pk, None)
@@ -105,9 +108,10 @@ def recover(
     else:
         result = RecoverResult(blocking_status or transitions.recover(letter.pk, actor.name) or "")
     after = {"outcome": str(result), **({"warnings": len(warnings)} if warnings else {})}
-    if by_position and result is RecoverResult.SENT:
-        letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(by_position=True)
-        after["by_position"] = True
+    if (by_name or by_position) and result is RecoverResult.SENT:
+        choice = {"by_name" if by_name else "by_position": True}
+        letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
+        after.update(choice)
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)
     if result is RecoverResult.HAS_WARNINGS:
         return RecoverResponse(result=result, warnings=warnings)
@@ -119,6 +123,15 @@ def recover(
     source = letter.source_table if letter.source_table in Source.values else Source.OUTBOX
     wakeups.wake(Source.INBOX if source == Source.BROKER else source)
     return RecoverResponse(result=result)
+
+
+def _check_call_choice(letter: DeadLetter, *, by_name: bool, by_position: bool) -> None:
+    if by_name and by_position:
+        raise field_error("by_name", _("cannot be combined with a recovery by position"))
+    if by_name and not letter.fits_by_name:
+        raise field_error("by_name", _("applies only after a worker has refused arguments that would fit by name"))
+    if by_position and letter.refusal_code != SIGNATURE_CHANGED:
+        raise field_error("by_position", _("applies only after a worker has refused the task's arguments"))
 
 
 @transaction.atomic
@@ -146,6 +159,8 @@ def choose_destination(
     apply_policies([letter.pk])
     action, after = "choose_destination" if destination else "reset_destination", {"destination": letter.destination}
     log.record(actor=actor, action=action, dead_letter_id=letter.pk, before=before, after=after, reason=reason)
+    if letter.destination and after != before:
+        release_rerouted([letter.pk], actor)
 
 
 @transaction.atomic

@@ -23,6 +23,7 @@ _PLAN_OPTIONS = (
     "include_held",
     "skip_warned",
     "accept_logged_errors",
+    "by_name",
     "by_position",
     "starts_at",
 )
@@ -138,6 +139,12 @@ def add_plan_options(parser: ArgumentParser) -> None:
         action="store_true",
         default=None,
         help="close a letter as redelivered if its Celery task logs an error and returns",
+    )
+    group.add_argument(
+        "--by-name",
+        action="store_true",
+        default=None,
+        help="let refused arguments move so that they keep their names; --dry-run shows both calls",
     )
     group.add_argument(
         "--by-position",

@@ -17,6 +17,7 @@ from deadletters.filters.selection import Letters, Matching, Scope
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.services import recover
 from deadletters.letters.services.edit import get_draft
+from deadletters.letters.tasks import CallChoice
 from deadletters.management.subcommands.base import (
     FAILURE,
     SUCCESS,
@@ -202,12 +203,18 @@ def _format_preview(run: RecoveryRun, plan: Plan) -> Iterator[str]:
         affected = "count unknown" if risk.count is None else f"{risk.count:,}"
         yield f"  Warning: {risk.title} ({affected}). {risk.description}"
         yield from (f"    {mask_text(name)}" for name in risk.names)
+    yield from map(_format_choice, preview.call_choices)
     notes = load_notes(run)
     if notes is None:
         yield "  Warning: The notes could not be loaded."
     for note in notes or ():
         yield f"  Note by {note.author}, {note.written_at:%Y-%m-%d}: {mask_text(note.text)}"
     yield f"  Plan: {plan.describe()}"
+
+
+def _format_choice(choice: CallChoice) -> str:
+    remark = "" if choice.fits_by_name else " (the worker would refuse this)"
+    return f"  --by-name:     {choice.by_name}{remark}\n  --by-position: {choice.by_position}"
 
 
 def _format_dry_run(result: patching.DryRun) -> Iterator[str]:

@@ -14,6 +14,7 @@ from queues.db import Row, fetch_all
 
 MAX_ITEMS = 100_000
 MAX_TYPE_COUNTS = 1_000
+MAX_SIGNATURES = 20
 
 ITEMS_CTE = """
 WITH items AS MATERIALIZED (
@@ -154,13 +155,23 @@ def count_identical_calls(run_id: UUID) -> IdenticalCalls:
     return IdenticalCalls(**fetch_all(sql, [run_id])[0]._asdict())
 
 
-def count_by_refused_signature(run_id: UUID) -> dict[str, int]:
-    """Count the letters with each source, task and parameter names for which a worker has refused one of them."""
+def find_refused_signatures(run_id: UUID) -> Sequence[Row]:
+    """Return each source, task and parameter names for which a worker has refused a letter, as `signature`.
+
+    A row also has the numbers of `letters` and of `held` ones, and the `letter_id` and `fits_by_name` of an example.
+    A choice covers only these `MAX_SIGNATURES`, because a review shows no more.
+    """
     sql = f"""
-        SELECT {SIGNATURE_SQL}, count(*) FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         GROUP BY 1 HAVING count({SIGNATURE_REFUSAL_SQL}) > 0
+        SELECT {SIGNATURE_SQL} AS signature, count(*) AS letters, bool_or(t.fits_by_name) AS fits_by_name,
+               count(*) FILTER (WHERE l.recovery_status = {RecoveryStatus.HELD}) AS held,
+               (array_agg(t.dead_letter_id ORDER BY t.fits_by_name DESC, t.refusal_parameters IS NULL, t.id DESC)
+                FILTER (WHERE t.id IS NOT NULL))[1] AS letter_id
+          FROM items JOIN wh_dead_letters l USING (dead_letter_id)
+          LEFT JOIN LATERAL (SELECT * FROM deadletters_get_refusal(l.dead_letter_id)
+                              WHERE {SIGNATURE_REFUSAL_SQL} IS NOT NULL OFFSET 0) t ON true
+         GROUP BY 1 HAVING count(t.id) > 0 ORDER BY 2 DESC, 1 LIMIT %(limit)s
     """  # noqa: S608 - built from constants
-    return dict(query_items(sql, run_id))
+    return query_items(sql, run_id, limit=MAX_SIGNATURES)
 
 
 def count_unsendable(run_id: UUID) -> Unsendable:

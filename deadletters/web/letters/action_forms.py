@@ -123,11 +123,18 @@ class RecoverForm(SendingForm):
 
     action = ACTIONS["recover"]
 
+    by_name = forms.BooleanField(required=False)
     by_position = forms.BooleanField(required=False)
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
         super().__init__(letter, *args, **kwargs)
         self.fields["digest"].required = bool(self.data.keys() - {"csrfmiddlewaretoken"})
+
+    def clean_by_name(self) -> bool:
+        """See `clean_by_position`."""
+        if self.cleaned_data["by_name"] and self.data.get("by_position"):
+            raise forms.ValidationError(_("Recover either by name or by position."))
+        return bool(self.cleaned_data["by_name"]) and self.letter.fits_by_name
 
     def clean_by_position(self) -> bool:
         """The refusal may have ended since the page was shown. The worker then checks the call again."""

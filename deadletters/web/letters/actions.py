@@ -68,6 +68,7 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
             dead_letter_id=letter.pk,
             user=request.user,
             acknowledge_warnings=has_seen_page,
+            by_name=form.cleaned_data["by_name"],
             by_position=form.cleaned_data["by_position"],
         )
         if response.is_sent:

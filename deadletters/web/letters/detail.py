@@ -205,6 +205,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "reveal_form": RevealForm(choices=get_reveal_choices(contents, records.occurrences)),
         "download_form": DownloadForm(),
         "shows_destination": letter.is_routable and ACTIONS["recover"].applies_to(letter),
+        "call_choices": queries.get_call_choices(letter),
         "unnamed_notice": _(destinations.UNNAMED_NOTICE),
         **queries.get_notices(letter),
     }

@@ -60,12 +60,16 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         ),
         required=False,
     )
+    by_name = forms.BooleanField(
+        label=_("Recover by name"),
+        help_text=_("Choose this if the sender had the old signature. “Before you start” shows both calls."),
+        required=False,
+    )
     by_position = forms.BooleanField(
         label=_("Recover by position"),
         help_text=_(
             "Letters with the same source, task and parameter names as a refused letter get their arguments in the "
-            "stored order, unchecked. Read the refusals under “Before you start” first: if a parameter was inserted, "
-            "values reach the wrong parameters."
+            "stored order, unchecked. Choose this if the sender had the new signature, or a parameter was only renamed."
         ),
         required=False,
     )
@@ -166,7 +170,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         preset = (PRESETS | {"wait": Plan.for_waiting()})[self.cleaned_data["preset"] or "standard"]
         choices = {
             name: self.cleaned_data[name]
-            for name in ("include_held", "skip_warned", "accept_logged_errors", "by_position")
+            for name in ("include_held", "skip_warned", "accept_logged_errors", "by_name", "by_position")
         }
         return replace(preset, **choices, **overrides)
 

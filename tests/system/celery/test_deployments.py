@@ -10,9 +10,12 @@ from celery import group, signature
 
 from deadletters.filters.selection import Letters
 from deadletters.letters import services
-from deadletters.models import DeadLetter, RecoveryStatus, SourceWorker
+from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryStatus, SourceWorker
+from deadletters.recovery import builds, scheduler
+from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.preview import build_preview
 from deadletters.recovery.services import prepare
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.programs import skip_or_fail
 from tests.support.workers import ROOT, eventually
@@ -34,7 +37,7 @@ BOUND += ["retried", "retried_with_args", "retried_with_kwargs", "moved"]
 REFUSED = {
     **dict.fromkeys(["renamed", "removed", "acks_late"], '"news"'),
     "required": '"site"',
-    "injected": "base class",
+    "injected": "decorator",
     "newly_injected": '"session"',
     "deleted": "deleted",
 }
@@ -55,7 +58,7 @@ def fail(deployment, names, **signatures):
     deployment.wait_until_ready()
     signatures |= {name: signature(name, [7, True], link_error=signature("errback")) for name in names}
     for task_id, each in signatures.items():
-        deployment.call("send_task", each.task, task_id, {"args": each.args, **each.options})
+        deployment.call("send_task", each.task, task_id, {"args": each.args, "kwargs": each.kwargs, **each.options})
     eventually(lambda: get_letters().keys() == signatures.keys(), "the failures are imported")
     eventually(lambda: deployment.count("task_success") == len(names), "the error callbacks have run")
     return get_letters()
@@ -70,6 +73,15 @@ def recover(deployment, user, names, **options):
     deployment.call("publish_recoveries")
     eventually(lambda: not DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING), "the recoveries end")
     return get_letters()
+
+
+def recover_by_name(deployment, user, names):
+    """Recover the letters, and confirm the stored names wherever the worker asks."""
+    letters = recover(deployment, user, names)
+    moved = [name for name in names if letters[name].fits_by_name and name != "injected"]
+    assert {letters[name].hold_reason for name in moved} == {"refused"}
+    assert get_calls(deployment).keys().isdisjoint(moved)
+    return recover(deployment, user, moved, by_name=True)
 
 
 def get_calls(deployment, field="values"):
@@ -96,13 +108,13 @@ def test_changed_task_gets_the_intended_call_or_none(deploy, user, setup):
     )
     deployment.upgrade()
     failed_again = ["reordered", "autoretried"]
-    letters = recover(deployment, user, failed_again)
+    letters = recover_by_name(deployment, user, failed_again)
     for name in failed_again:
         assert (letters[name].occurrence_count, letters[name].metadata) == (2, before[name].metadata)
     deployment.fix()
     services.choose_destination(dead_letter_id=before["moved"].pk, user=user, destination=f"{deployment.name}-other")
 
-    letters = recover(deployment, user, before)
+    letters = recover_by_name(deployment, user, before)
 
     calls = dict.fromkeys([*BOUND, "pickled", "step", "member"], INTENDED)
     refused = REFUSED | {"broken_chain": "reordered"}
@@ -135,7 +147,7 @@ def test_each_worker_of_a_rolling_deployment_binds_the_call_for_itself(deploy, u
     deployment.upgrade(is_rolling=True, CELERY_WORKER_QUEUES=f"{deployment.name}-default")
     deployment.fix()
 
-    recover(deployment, user, letters)
+    recover_by_name(deployment, user, letters)
 
     assert get_calls(deployment) == dict.fromkeys(letters, INTENDED)
     assert get_calls(deployment, "release") == {"retried_elsewhere": [1], "reordered": [2]}
@@ -159,7 +171,7 @@ def test_worker_of_0_1_0_keeps_recovering_and_its_letters_are_checked_later(depl
 
     eventually(SourceWorker.objects.live().exists, "the new worker reports")
     assert "old_client" not in {risk.key for risk in build_preview(run_id).risks}
-    assert recover(deployment, user, ["inserted", "renamed"])["renamed"].refusal
+    assert recover_by_name(deployment, user, ["inserted", "renamed"])["renamed"].refusal
     assert get_calls(deployment) == {"original": INTENDED, "inserted": INTENDED}
 
 
@@ -190,7 +202,7 @@ def test_no_route_or_option_of_the_first_release_is_a_dead_end(deploy, user, set
     for letter in before.values():
         services.choose_destination(dead_letter_id=letter.pk, user=user, destination=other)
 
-    letters = recover(deployment, user, before)
+    letters = recover_by_name(deployment, user, before)
 
     limits = {"own_limit": None, "sender_limit": 70, "only_limit": 400, "both_limits": 90}
     calls = {name: [{"limits": [None, limit]}] for name, limit in limits.items()}
@@ -198,3 +210,28 @@ def test_no_route_or_option_of_the_first_release_is_a_dead_end(deploy, user, set
     for name, reason in {"msgpack": "accept_content", "revoked": "revoked"}.items():
         assert reason in letters[name].refusal
         assert (letters[name].error_text, letters[name].get_warnings()) == (before[name].error_text, [])
+
+
+@pytest.mark.parametrize("setup", [HTTP, DIRECT], ids=str)
+def test_calls_of_a_sender_that_was_deployed_first_are_recovered_as_it_meant_them(deploy, user, setup):
+    RecoveryPolicy.objects.create(
+        name="Once", message_type="extended", cause="imported", is_automatic=True, max_recoveries=1, cooldown_seconds=0
+    )
+    deployment = deploy(setup, has_routes=True)
+    fail(deployment, [], keyword=signature("extended", [7], {"news": True}), position=signature("inserted", [7, "ch"]))
+
+    def apply_policy():
+        builds.check()
+        scheduler.recover_due(seconds=AMPLE_SECONDS)
+        dispatch_runs(AMPLE_SECONDS)
+        deployment.call("publish_recoveries")
+        return get_letters()["keyword"]
+
+    eventually(lambda: apply_policy().hold_reason == "needs_build", "the old worker refuses")
+    deployment.upgrade()
+    deployment.fix()
+
+    eventually(lambda: apply_policy().recovery_status == RecoveryStatus.RECOVERED, "the new worker recovers")
+    assert recover(deployment, user, ["position"])["position"].hold_reason == "refused"
+    recover(deployment, user, ["position"], by_position=True)
+    assert get_calls(deployment) == {"keyword": INTENDED, "position": [{"user": 7, "site": "ch", "news": False}]}

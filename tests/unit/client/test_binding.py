@@ -6,7 +6,13 @@ from functools import wraps
 import pytest
 from celery import Celery, Task
 
-from deadletters.client.messaging.binding import SignatureChanged, bind_call, bind_workflow
+from deadletters.client.messaging.binding import (
+    ArgumentsMoved,
+    SignatureChanged,
+    bind_call,
+    bind_message,
+    bind_workflow,
+)
 
 
 def create_task(signature, wrap=lambda function: function, **options):
@@ -36,27 +42,6 @@ class FlaskTask(Task):
     def __call__(self, *args: object, **kwargs: object) -> object:
         with nullcontext():
             return self.run(*args, **kwargs)
-
-
-class ContextTask(FlaskTask):
-    def __call__(self, *args, **kwargs):
-        return FlaskTask.__call__(self, *args, **kwargs)
-
-
-class Delegating(ContextTask):
-    def __call__(self, *values, **options):
-        return super().__call__(*values, **options)
-
-
-class Rebinding(Task):
-    def __call__(self, *args, **kwargs):
-        args = ("db", *args)
-        return self.run(*args, **kwargs)
-
-
-class Indirect(Task):
-    def __call__(self, *args, **kwargs):
-        return inject(self.run)(*args, **kwargs)
 
 
 @pytest.mark.parametrize(
@@ -119,34 +104,52 @@ def test_celerys_own_wrappers_leave_no_doubt(options, bind):
     assert task(*args, **kwargs).items() >= {"a": 1, "new": 0, "b": 2}.items()
 
 
-def test_decorated_task_is_bound_if_the_call_leaves_no_room_for_other_arguments():
-    task = create_task("a, new=0, b=0", pass_on)
-
-    assert bind_call(task, "a, b", [1, 2], {}) == bind_call(task, "a, b", [1], {"b": 2}) == ([1], {"b": 2})
-
-
-@pytest.mark.parametrize("base", [FlaskTask, ContextTask, Delegating])
-def test_base_class_that_only_passes_arguments_on_leaves_no_doubt(base):
-    task = create_task("a, new=0, b=0, c=0", base=base)
+@pytest.mark.parametrize("options", [{"wrap": pass_on}, {"base": FlaskTask}])
+def test_wrapper_that_passes_arguments_on_is_bound_by_name(options):
+    task = create_task("a, new=0, b=0, c=0", **options)
 
     args, kwargs = bind_call(task, "a, b, c", [1, 2], {})
 
     assert task(*args, **kwargs) == {"a": 1, "new": 0, "b": 2, "c": 0}
 
 
-@pytest.mark.parametrize("options", [{"wrap": inject}, {"base": Injecting}, {"base": Rebinding}, {"base": Indirect}])
+@pytest.mark.parametrize("options", [{"wrap": inject}, {"base": Injecting}])
 def test_injected_argument_matters_only_if_parameters_have_moved(options):
     for signature in ("db, a, b=0", "db, a, b, new=0", "db, a, b, *, injected"):
-        assert bind_call(create_task(signature, **options), "db, a, b", [1, 2], {}) == ([1, 2], {})
+        assert bind_call(create_task(signature, **options), "db, a, b", [1, 2], {}, by_name=False) == ([1, 2], {})
     for signature in ("db, a, new=0, b=0", "db, b, a", "db, a, b, new"):
         with pytest.raises(SignatureChanged):
-            bind_call(create_task(signature, **options), "db, a, b", [1, 2], {})
+            bind_call(create_task(signature, **options), "db, a, b", [1, 2], {}, by_name=False)
 
 
-def test_argument_that_a_decorator_takes_is_not_moved():
-    assert bind_call(create_task("a, b=0", consume), "a, b", [1, 2, 3], {}) == ([1, 2, 3], {})
-    with pytest.raises(SignatureChanged):
-        bind_call(create_task("b=0, a=0", consume), "a, b", [1, 2], {})
+@pytest.mark.parametrize("wrap", [inject, consume])
+def test_task_whose_decorator_shifts_arguments_does_not_run_with_the_wrong_names(wrap):
+    task = create_task("a=0, c=0, b=0", wrap)
+
+    args, kwargs = bind_call(task, "a, b, c", [1, 2], {})
+
+    with pytest.raises(TypeError):
+        task(*args, **kwargs)
+
+
+@pytest.mark.parametrize("is_later_step", [False, True])
+@pytest.mark.parametrize(
+    ("signature", "error", "fits_by_name"),
+    [
+        ("a, new=0, b=0", ArgumentsMoved, True),
+        ("a, new, b=0", ArgumentsMoved, False),
+        ("a", SignatureChanged, None),
+        ("a, b, c", SignatureChanged, None),
+    ],
+)
+def test_no_argument_moves_without_a_choice(signature, error, fits_by_name, is_later_step):
+    task = create_task(signature, name="step")
+    message = ("; step(a, b)", [], {}, {"chain": [task.s(2)]}) if is_later_step else ("a, b", [1, 2], {}, {})
+
+    with pytest.raises(SignatureChanged) as refusal:
+        bind_message(task, *message, by_name=False)
+
+    assert (refusal.type, getattr(refusal.value, "fits_by_name", None)) == (error, fits_by_name)
 
 
 def test_result_of_an_earlier_task_must_stay_first():

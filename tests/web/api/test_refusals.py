@@ -7,11 +7,24 @@ from uuid import uuid4
 import pytest
 from django.utils import timezone
 
+from deadletters.letters import services
 from deadletters.lifecycle import Decision
-from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryStatus
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    OperatorAction,
+    RecoveryPolicy,
+    RecoveryStatus,
+    SourceWorker,
+)
 from deadletters.policies.decisions import decide
+from deadletters.recovery import builds, scheduler
+from deadletters.recovery.dispatcher import dispatch_runs
 from queues.db import fetch_value
 from queues.models import OutboxMessage
+from tests.support.api import APIClient
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker, acknowledgement, receipt
 
@@ -52,10 +65,10 @@ def test_refused_letter_keeps_its_failure_and_waits_for_an_operator(worker, repo
 
     letter.refresh_from_db()
     assert DeadLetter.objects.values(*FAILURE).get() == before
-    assert (letter.recovery_status, letter.refusal, letter.get_warnings()) == (RecoveryStatus.PENDING, TEXT, [])
+    assert (letter.recovery_status, letter.refusal, letter.get_warnings()) == (RecoveryStatus.HELD, TEXT, [])
     assert (letter.next_recovery_at, OutboxMessage.objects.count()) == (None, 0)
     assert decide([letter.pk], now=timezone.now() + timedelta(days=2))[letter.pk].decision is Decision.REFUSED
-    assert fetch_value("SELECT recover_dead_letter(%s, 'test', true)", [letter.pk]) == "refused"
+    assert fetch_value("SELECT recover_dead_letter(%s, 'test', true)", [letter.pk]) == "held"
 
     letter = worker.fail(token=claim(worker, letter)["token"])
     assert (letter.refusal, letter.next_recovery_at is None) == ("", False)
@@ -85,3 +98,120 @@ def test_page_shows_the_refusal_without_secrets(worker, client):
     page = client.get(letter.get_absolute_url()).text
 
     assert [text in page for text in (TEXT, "KeyError", secret, recovery["token"])] == [True, True, False, False]
+
+
+@pytest.fixture
+def policy():
+    RecoveryPolicy.objects.create(
+        name="Once", source="billing", cause="imported", is_automatic=True, max_recoveries=1, cooldown_seconds=0
+    )
+
+
+def deploy(build, *, is_rolling=False):
+    if not is_rolling:
+        SourceWorker.objects.update(is_stopped=True)
+    worker = RemoteWorker()
+    worker.beat(build=build, destinations=["default", "other"])
+    return worker
+
+
+def claim_automatic(worker):
+    builds.check()
+    scheduler.recover_due(seconds=AMPLE_SECONDS)
+    dispatch_runs(AMPLE_SECONDS)
+    return worker.claim()
+
+
+def refuse(worker, recovery, code="signature_changed", **fields):
+    worker.send(acknowledgement(recovery), refusal(recovery) | {"code": code, **fields})
+
+
+@pytest.mark.parametrize("fields", [{"build": "1"}, {}], ids=["client", "old client"])
+@pytest.mark.parametrize("is_rolling", [False, True])
+def test_policy_recovers_a_refused_letter_once_the_old_build_has_gone(policy, fields, is_rolling):
+    old = deploy("1")
+    new = is_rolling and deploy("2", is_rolling=True)
+    old.fail(build="1")
+    refuse(old, *claim_automatic(old), **fields)
+    assert (claim_automatic(old), DeadLetter.objects.get().hold_reason) == ([], "needs_build")
+
+    old.beat(is_stopped=True)
+    new = new or deploy("2")
+    (recovery,) = claim_automatic(new)
+    new.send(acknowledgement(recovery), receipt(recovery["token"]))
+
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+    assert OperatorAction.objects.get(action="release_refused").actor == "build 2"
+
+
+@pytest.mark.parametrize(("names", "expected"), [("112120", [1, 0, 1, 0, 0, 1]), ([""] * 5, [1, 1, 1, 1, 0])])
+def test_each_build_releases_once_and_restarts_a_few_times(policy, worker, names, expected):
+    worker.fail()
+    counts = []
+    for build in names:
+        worker = deploy(build)
+        counts.append(len(recoveries := claim_automatic(worker)))
+        for recovery in recoveries:
+            refuse(worker, recovery, build=build)
+        assert not claim_automatic(worker)
+
+    assert counts == expected
+
+
+@pytest.mark.parametrize("is_fixed", [False, True])
+def test_released_letter_without_a_policy_is_sent_only_by_its_fix(is_fixed):
+    old = deploy("1")
+    refuse(old, claim(old, old.fail(build="1")))
+    builds.check()
+    if is_fixed:
+        FailureGroup.objects.update(state="fixed", fixed_in_generation="2")
+
+    assert len(claim_automatic(deploy("2"))) == is_fixed
+    assert DeadLetter.objects.get().hold_reason is None
+
+
+@pytest.mark.parametrize("decision", [Decision.HELD, Decision.GROUP_HELD, Decision.HAS_WARNINGS])
+def test_new_build_overrides_no_hold_and_does_not_repeat_the_charge_of_another_copy(policy, decision):
+    old = deploy("1")
+    letter = old.fail()
+    (recovery,) = claim_automatic(old)
+    refuse(old, recovery)
+    if decision is Decision.HELD:
+        DeadLetter.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY)
+    elif decision is Decision.GROUP_HELD:
+        FailureGroup.objects.update(operator_disposition=Disposition.HOLD_INDEFINITELY, held_at=timezone.now())
+    else:
+        old.fail(token=recovery["token"], warnings=["The card was charged before the error."])
+
+    assert not claim_automatic(deploy("2"))
+    assert DeadLetter.objects.get().hold_reason is None
+    assert decide([letter.pk], now=timezone.now())[letter.pk].decision is decision
+
+
+def test_only_a_person_releases_a_moved_argument_and_the_policy_then_sends(policy):
+    old = deploy("1")
+    letter = old.fail()
+    refuse(old, *claim_automatic(old), parameters="other")
+    assert not claim_automatic(new := deploy("2"))
+
+    assert APIClient("Operators").post(f"letters/{letter.pk}/release/", {}).status_code == 200
+
+    assert len(claim_automatic(new)) == 1
+
+
+@pytest.mark.parametrize(
+    ("code", "queue", "hold_reason"),
+    [
+        ("unregistered_task", "other", None),
+        ("unregistered_task", "default", "needs_build"),
+        ("revoked", "other", "refused"),
+    ],
+)
+def test_another_destination_releases_a_refusal_that_it_can_end(code, queue, hold_reason):
+    worker = deploy("1")
+    refuse(worker, claim(worker, letter := worker.fail()), code)
+
+    services.choose_destination(dead_letter_id=letter.pk, user=create_user("lea", "Leads"), destination=queue)
+
+    claim_automatic(worker)
+    assert (DeadLetter.objects.get().hold_reason, OutboxMessage.objects.count()) == (hold_reason, 0)

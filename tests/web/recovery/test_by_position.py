@@ -3,8 +3,9 @@
 import json
 
 import pytest
+from django.core.exceptions import ValidationError
 
-from deadletters.client.messaging.messages import PARAMETERS_HEADER
+from deadletters.client.messaging.messages import BY_NAME_HEADER, PARAMETERS_HEADER
 from deadletters.common import typed_json
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.filters.selection import Letters
@@ -13,6 +14,7 @@ from deadletters.models import DeadLetter, OperatorAction, RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
+from queues.masking.text import MASK
 from tests.support import shell
 from tests.support.api import APIClient, get_invalid_fields
 from tests.support.budgets import AMPLE_SECONDS
@@ -21,6 +23,7 @@ from tests.support.protocol import RemoteWorker, acknowledgement, failure, recei
 from tests.support.urls import get_url
 
 TASK = {"message_format": "celery", "parameters": "user, news"}
+MOVED = {"parameters": "user, site, news", "fits_by_name": True}
 
 
 @pytest.fixture
@@ -34,10 +37,10 @@ def claim(worker, user, letter=None):
     return recovery
 
 
-def refuse(worker, user, letter=None):
+def refuse(worker, user, letter=None, **fields):
     recovery = claim(worker, user, letter)
     refusal = {"kind": "refusal", "record_id": "1", "code": "signature_changed", "text": "It has changed."}
-    worker.send(acknowledgement(recovery), refusal | {"token": recovery["token"], "type": recovery["type"]})
+    worker.send(acknowledgement(recovery), refusal | fields | {"token": recovery["token"], "type": recovery["type"]})
 
 
 @pytest.mark.parametrize(
@@ -62,35 +65,39 @@ def test_failed_recovery_of_a_purged_letter_keeps_the_names_of_its_message(worke
 
 
 @pytest.mark.parametrize("interface", ["letter page", "letter api", "run page", "run api", "command"])
-def test_recovery_by_position_is_audited_and_applies_once(client, worker, operator, interface):
+@pytest.mark.parametrize("choice", ["by_name", "by_position"])
+def test_choice_is_audited_and_applies_once(client, worker, operator, interface, choice):
     worker.send(failure(**TASK))
     letter = DeadLetter.objects.get()
     client.force_login(operator)
     assert not select(client.get(letter.get_absolute_url()), "[name=by_position]")
-    refuse(worker, operator)
+    refuse(worker, operator, **MOVED)
     run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[letter.pk])))
 
     if interface == "letter page":
-        assert select(client.get(letter.get_absolute_url()), "[data-refusal] + .letter-toolbar [name=by_position]")
-        data = get_form_data(client.get(letter.get_absolute_url()), "form:has([name=by_position])")
-        client.post(get_url("letter_recover", letter), data | {"by_position": "on"})
+        assert select(client.get(letter.get_absolute_url()), f".letter-toolbar [name={choice}]")
+        data = get_form_data(client.get(letter.get_absolute_url()), f"form:has([name={choice}])")
+        client.post(get_url("letter_recover", letter), data | {choice: "on"})
     elif interface == "letter api":
-        APIClient("Operators").post(f"letters/{letter.pk}/recover/", {"by_position": True})
+        APIClient("Operators").post(f"letters/{letter.pk}/recover/", {choice: True})
     elif interface == "run page":
-        data = get_form_data(client.get(run.get_absolute_url()), "form:has([name=by_position])")
-        client.post(get_url("run_start", run), data | {"by_position": "on"})
+        data = get_form_data(client.get(run.get_absolute_url()), f"form:has([name={choice}])")
+        client.post(get_url("run_start", run), data | {"include_held": "on", choice: "on"})
     elif interface == "run api":
-        APIClient("Operators").post(f"runs/{run.pk}/start/", {"plan": {"by_position": True}})
+        APIClient("Operators").post(f"runs/{run.pk}/start/", {"plan": {"include_held": True, choice: True}})
     else:
-        shell.run("recover", str(letter.pk), "--yes", "--by-position")
+        shell.run("recover", str(letter.pk), "--yes", "--include-held", "--" + choice.replace("_", "-"))
     dispatch_runs(AMPLE_SECONDS)
 
     (recovery,) = worker.claim()
-    assert PARAMETERS_HEADER not in recovery["headers"]
+    assert set(recovery["headers"]) == ({PARAMETERS_HEADER, BY_NAME_HEADER} if choice == "by_name" else set())
     after = OperatorAction.objects.filter(action__in=["recover", "run_start"]).latest("pk").after
-    assert after.get("plan", after)["by_position"]
-    worker.send(acknowledgement(recovery), failure(id=recovery["id"], token=recovery["token"], parameters="new"))
-    assert claim(worker, operator)["headers"][PARAMETERS_HEADER] == "user, news"
+    assert after.get("plan", after)[choice]
+    worker.send(
+        acknowledgement(recovery),
+        failure(id=recovery["id"], token=recovery["token"], parameters="new", headers=recovery["headers"]),
+    )
+    assert claim(worker, operator)["headers"] == {PARAMETERS_HEADER: "user, news"}
 
 
 def test_run_without_a_refusal_does_not_offer_recovery_by_position(client, worker, operator):
@@ -118,6 +125,7 @@ def test_run_sends_by_position_the_letters_with_the_signature_of_a_refusal(clien
     page = client.get(run.get_absolute_url())
 
     data = get_form_data(page, "form:has([name=by_position])") | {"by_position": "on", "canary": 0, "in_flight": 1}
+    data["include_held"] = "on"
     client.post(get_url("run_start", run), data)
     has_names = {}
     for _ in ids:  # One at a time, because sending the first letter removes its refusal.
@@ -137,10 +145,8 @@ def test_run_does_not_override_a_refusal_that_is_newer_than_its_selection(worker
     run_id = services.prepare(user=operator, scope=Letters(ids=[letter.pk for letter in letters]))
     refuse(worker, operator, letters[0])
 
-    services.start(user=operator, run_id=run_id, plan=Plan(by_position=True))
-    dispatch_runs(AMPLE_SECONDS)
-
-    assert [(each["id"], PARAMETERS_HEADER in each["headers"]) for each in worker.claim()] == [("same", True)]
+    with pytest.raises(ValidationError, match="by_position"):
+        services.start(user=operator, run_id=run_id, plan=Plan(by_position=True))
 
 
 def test_letter_that_was_not_refused_cannot_be_sent_by_position(worker):
@@ -168,9 +174,44 @@ def test_letter_that_was_not_refused_cannot_be_sent_by_position(worker):
 )
 def test_letter_and_preview_point_out_arguments_without_names(client, worker, operator, parameters, body, is_unnamed):
     letter = worker.fail(message_format="celery", parameters=parameters, body=body)
-    worker.beat(destinations=[letter.destination], checks=["signature"])
+    worker.beat(destinations=[letter.destination], checks=["signature", "moved_arguments"])
     run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[letter.pk])))
     client.force_login(operator)
 
     assert bool(select(client.get(letter.get_absolute_url()), "[data-destination-notice]")) is is_unnamed
     assert bool(select(client.get(run.get_absolute_url()), "[data-warning=unnamed]")) is is_unnamed
+
+
+def test_every_interface_shows_both_calls_masked_under_both_namings(client, worker, operator):
+    step = {"task": "mail", "args": ["third-value"], "kwargs": {}, "options": {}, "immutable": True}
+    body = json.dumps([[7, "first-value", "second-value"], {}, {"chain": [step]}])
+    letter = worker.fail(message_format="celery", type="f", parameters="user, password, note; mail(to)", body=body)
+    refuse(worker, operator, parameters="site, note, password; mail(secret, to)")
+    run = RecoveryRun.objects.get(pk=services.prepare(user=operator, scope=Letters(ids=[letter.pk])))
+    client.force_login(operator)
+    api = APIClient("Operators")
+    by_name = [f'f(user=7, password="{MASK}", note="{MASK}")', f'mail(to="{MASK}")']
+    by_position = [f'f(site=7, note="{MASK}", password="{MASK}")', f'mail(secret="{MASK}")']
+
+    for page in (client.get(letter.get_absolute_url()), client.get(run.get_absolute_url())):
+        assert by_name[0] in get_text(page, "[data-call=by_name]")
+        assert by_position[0] in get_text(page, "[data-call=by_position]")
+        assert not any(f"{number}-value" in page.text for number in ("first", "second", "third"))
+    for path in (f"letters/{letter.pk}/", f"runs/{run.pk}/preview/"):
+        choices = api.get(path).json()["call_choices"]
+        assert [[each[key] for each in choices] for key in ("by_name", "by_position")] == [by_name, by_position]
+    assert by_position[0] in str(shell.run("recover", str(letter.pk), "--dry-run"))
+    assert DeadLetter.objects.get().hold_reason == "refused"
+
+
+@pytest.mark.parametrize(
+    ("fields", "options"),
+    [({}, {"include_held": True}), (MOVED, {}), (MOVED, {"include_held": True, "by_position": True})],
+)
+def test_choice_that_cannot_apply_is_refused(worker, operator, fields, options):
+    letter = worker.fail(**TASK)
+    refuse(worker, operator, **fields)
+    run_id = services.prepare(user=operator, scope=Letters(ids=[letter.pk]))
+
+    with pytest.raises(ValidationError, match="by_name"):
+        services.start(user=operator, run_id=run_id, plan=Plan(by_name=True, **options))

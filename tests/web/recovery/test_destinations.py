@@ -1,10 +1,13 @@
 """Deciding and choosing a destination. `tests/system/connectors/` covers what the brokers then receive."""
 
+import json
+
 import pytest
 from django.core.exceptions import ImproperlyConfigured, PermissionDenied, ValidationError
 from django.core.management import CommandError, call_command
 from django.db.models.fields.json import KT
 
+from deadletters.connectors.destinations import refresh
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.filters.selection import Letters
@@ -12,6 +15,7 @@ from deadletters.letters import services
 from deadletters.models import DeadLetter, OperatorAction, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services as runs
 from deadletters.recovery.dispatcher import dispatch_runs
+from queues.db import execute
 from queues.models import OutboxMessage
 from tests.support.api import APIClient, get_invalid_fields
 from tests.support.budgets import AMPLE_SECONDS
@@ -218,3 +222,17 @@ def test_refused_choice_names_the_action(lea):
 
     with pytest.raises(ValidationError, match="Choose destination"):
         services.choose_destination(dead_letter_id=letter.pk, user=lea, destination="")
+
+
+@pytest.mark.parametrize(("code", "hold_reason"), [("terminal", None), ("operator", "refused")])
+def test_corrected_configuration_releases_a_letter_that_the_broker_refused(configure, operator, code, hold_reason):
+    letter = add_letter("old")
+    configure([{"queue": "old"}])
+    services.recover(dead_letter_id=letter.pk, user=operator)
+    OutboxMessage.objects.all().delete()
+    execute("SELECT deadletters_refuse(%s, false)", [json.dumps([{"token_id": letter.tokens.get().pk, "code": code}])])
+
+    configure([{"queue": "new"}])
+    refresh(DeadLetter.objects.all())
+
+    assert (DeadLetter.objects.get().hold_reason, get_sent()) == (hold_reason, [])

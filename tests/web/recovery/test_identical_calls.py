@@ -22,6 +22,7 @@ from deadletters.payloads.patches import Patch
 from deadletters.recovery import scheduler, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
+from deadletters.recovery.preview import build_preview
 from deadletters.recovery.queries.preview import count_identical_calls
 from deadletters.recovery.queries.runs import get_run
 from deadletters.recovery.waits import get_wait
@@ -296,7 +297,7 @@ def test_the_newest_can_be_a_slow_probe(worker, operator):
 
 
 @pytest.mark.parametrize("is_call", [True, False])
-def test_sending_only_the_newest_is_refused_for_calls_without_receipts(page, settings, operator, is_call):
+def test_sending_only_the_newest_is_refused_without_calls_or_receipts(page, settings, operator, is_call):
     connector = configure_memory_connector(settings)
     connector.add(type="sync"), connector.add(type="sync")
     if is_call:
@@ -305,8 +306,8 @@ def test_sending_only_the_newest_is_refused_for_calls_without_receipts(page, set
 
     response = page.post(get_url("run_start", run), {"row_version": run.row_version, "duplicates": "newest"})
 
-    assert get_run(run.pk).awaits_start is is_call
-    assert bool(select(response.text, "#start_duplicates_error")) is is_call
+    assert get_run(run.pk).awaits_start
+    assert select(response.text, "#start_duplicates_error")
     assert bool(select(page.get(run.get_absolute_url()), "[data-no-receipts]")) is is_call
 
 
@@ -453,3 +454,24 @@ def test_a_purge_leaves_no_hash_of_the_call(worker, operator):
     execute("SELECT deadletters_purge(%s)", [[letter.pk]])
 
     assert RecoveryItem.objects.get().call_id is None
+
+
+def test_only_the_newest_call_of_another_client_runs(worker, operator):
+    worker.beat(destinations=["default"])
+    for task_id, user, lang in [("a", 1, "en"), ("b", 1, "en"), ("c", 1, "en"), ("d", 2, "en"), ("e", 1, "de")]:
+        worker.fail(id=task_id, type="sync", body=json.dumps([user]), parameters="user", headers={"lang": lang})
+    risks = build_preview(services.prepare(user=operator, scope=LETTERS)).risks
+
+    start_run(operator, LETTERS, NEWEST)
+
+    assert {each["id"]: each["parameters"] for each in publish(worker)} == dict.fromkeys("cde", "user")
+    assert {risk.key for risk in risks}.isdisjoint({"old_client", "unchecked", "unnamed"})
+
+
+@pytest.mark.parametrize(("option", "value"), [("duplicates", "newest"), ("accept_logged_errors", True)])
+def test_option_for_tasks_is_refused_for_other_messages(operator, option, value):
+    send_many([NewMessage(type="sync", payload={})])
+    execute("SELECT move_to_dead_letters(gen_random_uuid(), 'wh_inbox', message_id, 2, 'x', NULL, '1') FROM wh_inbox")
+
+    with pytest.raises(ValidationError, match=option):
+        start_run(operator, LETTERS, Plan(**{option: value}))

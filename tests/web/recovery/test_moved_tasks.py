@@ -50,7 +50,7 @@ def test_invalid_routes_are_refused(routes):
     assert worker.post("heartbeats", {"worker_id": worker.id, "routes": routes}).status_code in (400, 422)
 
 
-@pytest.mark.parametrize("checks", [[], ["signature"]])
+@pytest.mark.parametrize("checks", [[], ["signature", "moved_arguments"]])
 def test_letter_warns_of_a_worker_that_cannot_check_signatures(client, checks):
     worker = RemoteWorker()
     letter = worker.fail(message_format="celery")

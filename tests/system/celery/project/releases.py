@@ -109,6 +109,7 @@ def find_user():
 
 for changed in (original, inserted, reordered, renamed, removed, required, keyword_only):
     release(changed.__name__, original, changed)
+release("extended", removed, original)
 release("deleted", original, None)
 release("find_user", find_user, find_user)
 release("acks_late", original, renamed, both={"acks_late": True})

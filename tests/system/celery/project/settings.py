@@ -41,7 +41,7 @@ else:
         "deadletters",
     ]
     QUEUES = {
-        "GENERATION": "1.0",
+        "GENERATION": f"{RELEASE}.0",
         "JOURNAL_DIR": DIRECTORY / "journal",
     }
     _CONNECTOR = {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": CAPTURE_OPTIONS}
