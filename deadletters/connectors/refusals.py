@@ -71,7 +71,7 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
     for refusal in refusals:
         if not (token := tokens.get(parse_token(refusal.token))):
             continue
-        row = {
+        row: dict[str, object] = {
             "token_id": token.id,
             "code": excerpt(mask_tokens(refusal.code), 50),
             "text": excerpt(mask_tokens(refusal.text), DEFAULT_LIMITS.message),

@@ -70,7 +70,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)
-    new_parameters = letter.refused_token and letter.refused_token.refusal_parameters
+    new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
     letter.masked_view = MaskedLetter(copy(letter), new_parameters=new_parameters)  # The copy keeps the original error.
     letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
     if letter.refusal:

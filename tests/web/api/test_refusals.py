@@ -23,7 +23,7 @@ from deadletters.recovery import builds, scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from queues.db import fetch_value
 from queues.models import OutboxMessage
-from tests.support.api import APIClient
+from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker, acknowledgement, receipt
@@ -111,7 +111,7 @@ def deploy(build, *, is_rolling=False):
     if not is_rolling:
         SourceWorker.objects.update(is_stopped=True)
     worker = RemoteWorker()
-    worker.beat(build=build, destinations=["default", "other"])
+    worker.beat(build=build, destinations=["default"])
     return worker
 
 
@@ -194,7 +194,7 @@ def test_only_a_person_releases_a_moved_argument_and_the_policy_then_sends(polic
     refuse(old, *claim_automatic(old), parameters="other")
     assert not claim_automatic(new := deploy("2"))
 
-    assert APIClient("Operators").post(f"letters/{letter.pk}/release/", {}).status_code == 200
+    assert shell.run("release", letter.pk).code == 0
 
     assert len(claim_automatic(new)) == 1
 
@@ -210,6 +210,7 @@ def test_only_a_person_releases_a_moved_argument_and_the_policy_then_sends(polic
 def test_another_destination_releases_a_refusal_that_it_can_end(code, queue, hold_reason):
     worker = deploy("1")
     refuse(worker, claim(worker, letter := worker.fail()), code)
+    worker.beat(destinations=["default", "other"])
 
     services.choose_destination(dead_letter_id=letter.pk, user=create_user("lea", "Leads"), destination=queue)
 

@@ -194,13 +194,13 @@ def test_every_interface_shows_both_calls_masked_under_both_namings(client, work
     by_position = [f'f(site=7, note="{MASK}", password="{MASK}")', f'mail(secret="{MASK}")']
 
     for page in (client.get(letter.get_absolute_url()), client.get(run.get_absolute_url())):
-        assert by_name[0] in get_text(page, "[data-call=by_name]")
-        assert by_position[0] in get_text(page, "[data-call=by_position]")
+        assert [call.text for call in select(page, "[data-call=by_name]")] == by_name
+        assert [call.text for call in select(page, "[data-call=by_position]")] == by_position
         assert not any(f"{number}-value" in page.text for number in ("first", "second", "third"))
     for path in (f"letters/{letter.pk}/", f"runs/{run.pk}/preview/"):
         choices = api.get(path).json()["call_choices"]
         assert [[each[key] for each in choices] for key in ("by_name", "by_position")] == [by_name, by_position]
-    assert by_position[0] in str(shell.run("recover", str(letter.pk), "--dry-run"))
+    assert by_position[0] in shell.run("recover", letter.pk, "--dry-run").err
     assert DeadLetter.objects.get().hold_reason == "refused"
 
 

@@ -261,14 +261,16 @@ def test_a_timeout_stops_blocking_its_call(worker, operator, change):
     assert finish(worker) == ["b"]
 
 
-@pytest.mark.parametrize(("plan", "rounds"), [(Plan(), ["a", "b"]), (NEWEST, ["b"])])
-def test_a_run_that_acknowledges_the_unknown_outcome_sends_the_call(worker, operator, plan, rounds):
+@pytest.mark.parametrize(("plan", "rounds"), [(Plan(include_held=True), ["a", "b"]), (NEWEST, ["b"])])
+@pytest.mark.parametrize("hours", [0, 2])
+def test_a_run_can_acknowledge_an_unknown_outcome_once_the_call_is_not_in_flight(worker, operator, plan, rounds, hours):
     first, _ = add(worker, "ab")
     time_out(worker, operator, first)
+    first.tokens.update(sent_at=timezone.now() - timedelta(hours=hours))
     run_id = services.prepare(user=operator, scope=LETTERS)
     services.start(user=operator, run_id=run_id, plan=plan, acknowledge_warnings=True)
 
-    assert finish(worker) == rounds
+    assert finish(worker) == (rounds if hours else [])
 
 
 def test_a_letter_is_not_recovered_on_its_own_while_a_run_sends_its_call(page, worker, operator):
