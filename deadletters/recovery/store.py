@@ -61,10 +61,11 @@ SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l 
    AND EXISTS (SELECT FROM deadletters_recovery_tokens t
                 WHERE t.dead_letter_id = o.dead_letter_id AND t.occurrence_number = o.number
                   AND deadletters_awaits_outcome(t) OFFSET 0)
-   -- An operator who has since included the letter in this run has acknowledged its warning.
+   -- An operator who has since included the letter in this run has acknowledged its warning, if a run can.
    AND NOT EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
                     WHERE i.dead_letter_id = o.dead_letter_id AND i.run_id = %s AND r.kind = 'manual'
-                      AND r.snapshot_at > o.recovery_ended_at AND i.reason <> 'has_warnings' OFFSET 0)
+                      AND r.snapshot_at > o.recovery_ended_at AND i.reason <> 'has_warnings'
+                      AND deadletters_get_warning_restriction(o.dead_letter_id) IS DISTINCT FROM 'in_flight' OFFSET 0)
 """  # noqa: S608 - built from constants
 _UNCONFIRMED_CALLS_SQL = f"{_UNKNOWN_IN_RUN_SQL} UNION ALL {_UNKNOWN_ELSEWHERE_SQL}"
 
@@ -165,7 +166,8 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
     if plan.refused_signatures:
         letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
         covered = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures)
-        RecoveryToken.objects.filter(dead_letter__in=covered, item_id__in=item_ids).update(by_position=True)
+        tokens = RecoveryToken.objects.filter(dead_letter__in=covered, item_id__in=item_ids)
+        tokens.update(by_name=plan.by_name, by_position=plan.by_position)
     skipped = counts.pop(None, 0)
     return counts, skipped
 
