@@ -20,6 +20,8 @@ UNRESOLVED = (OPEN, RECOVERING, HELD)
 
 OUTCOME_TIMEOUT = timedelta(hours=1)
 """How long a message that is due may go without an outcome. A run has its own timeout, which comes first."""
+MAX_RETRY_DELAY = timedelta(days=31)
+"""How far one report of a retry can postpone that timeout."""
 MAX_HANDLER_RECOVERIES = 3
 """Automatic recoveries, per build, of a letter that had no handler. A worker may keep appearing and disappearing."""
 
@@ -244,8 +246,18 @@ class Decision(StrEnum):
         _("Recover the letter, or mark its group as fixed in a build."),
     )
 
-    # Neither open nor held.
-    RECOVERING = "recovering", _("The recovery has started."), _("It ends with an outcome or a timeout.")
+    # Recovering.
+    AWAITS_ETA = (
+        "awaits_eta",
+        _("The sender scheduled the task for later."),
+        _("It is sent when it is due, unless you send it now, hold it or give up."),
+    )
+    QUEUED = "queued", _("The recovery is queued."), _("A worker takes it, or it times out.")
+    SENT = "sent", _("The recovery has been sent."), _("It ends with an outcome or a timeout.")
+    DELAYED = "delayed", _("The handler has delayed the message."), _("It runs again when it is due.")
+    RETRYING = "retrying", _("The recovery is retrying."), _("It ends with a success or the last attempt.")
+
+    # Closed.
     GIVEN_UP = "given_up", _("The letter is closed without a recovery."), _("Reopen it to recover it.")
     INACTIVE = "inactive"  # Recovered or redelivered, so it does not wait.
 

@@ -82,6 +82,7 @@ class RecoveryRequest(VersionedBody):
 
 
 class LetterRecovery(RecoveryRequest):
+    ignore_eta = serializers.BooleanField(required=False, help_text="Send a task now, even if it is due later.")
     destination = serializers.CharField(required=False, max_length=MAX_NAME, help_text=DESTINATION_HELP)
     by_position = serializers.BooleanField(required=False, help_text="Override a worker's refusal of the arguments.")
 
@@ -180,6 +181,7 @@ class PlanOptions(Body):
     duplicates = serializers.ChoiceField(
         Duplicates.choices, required=False, help_text="How to send letters that are the same call."
     )
+    ignore_eta = serializers.BooleanField(required=False, help_text="Send a task now, even if it is due later.")
     include_held = serializers.BooleanField(required=False)
     skip_warned = serializers.BooleanField(required=False, help_text="Skip the letters that have warnings.")
     accept_logged_errors = serializers.BooleanField(

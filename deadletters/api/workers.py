@@ -143,7 +143,7 @@ class Record(bodies.Report):
     """One report of a worker. The protocol's reference lists the fields of each kind."""
 
     record_id = CharField(help_text="Unique among the source's records, and the same whenever the record is sent.")
-    kind = ChoiceField(["failure", "receipt", "refusal", "success", "running", "ended", "acknowledgement"])
+    kind = ChoiceField(["failure", "receipt", "retry", "refusal", "success", "running", "ended", "acknowledgement"])
     id = CharField(required=False, allow_null=True, help_text="The sender's id for the message.")
     type = CharField(required=False)
     destination = CharField(required=False, allow_null=True, help_text="The queue for which it can be claimed.")
@@ -159,6 +159,7 @@ class Record(bodies.Report):
     worker_id = UUIDField(required=False)
     code = CharField(required=False)
     text = CharField(required=False, help_text="Why a recovery was refused, and what to do.")
+    due_at = serializers.DateTimeField(required=False, help_text="When a recovered message is tried again.")
     running_id = CharField(required=False)
     state = ChoiceField(ENDED_STATES, required=False)
     claim_id = UUIDField(required=False)

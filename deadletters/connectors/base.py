@@ -151,6 +151,14 @@ class Receipt:
     type: str = ""
 
 
+class Retry(NamedTuple):
+    """A consumer's report that it will try a redelivered message again at `due_at`."""
+
+    token: str
+    due_at: datetime
+    error: str = ""
+
+
 class Refusal(NamedTuple):
     """A consumer's report that it has discarded a redelivered message without running it. `text` says what to do."""
 
@@ -195,6 +203,7 @@ class Batch:
     messages: Sequence[ImportedMessage] = ()
     receipts: Sequence[Receipt | str] = ()
     refusals: Sequence[Refusal] = ()
+    retries: Sequence[Retry] = ()
     successes: Sequence[Success | str] = ()
     endings: Sequence[Ending] = ()
     cursor: Any = None

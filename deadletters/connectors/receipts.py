@@ -11,7 +11,7 @@ from django.db import transaction
 from deadletters.common.failures.failure import DEFAULT_LIMITS
 from deadletters.common.text import excerpt
 from deadletters.common.tokens import parse_token
-from deadletters.connectors.base import Connector, Receipt, Refusal, SourceKind
+from deadletters.connectors.base import Connector, Receipt, Refusal, Retry, SourceKind
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
@@ -131,6 +131,24 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
     if rows:
         fetch_value("SELECT deadletters_refuse(%s, true)", [json.dumps(rows)])
         wakeups.wake_dispatcher()
+
+
+def store_retries(connector: Connector, retries: Sequence[Retry]) -> None:
+    """Postpone the deadlines of recoveries that are retrying. Invalid tokens are ignored. See `sql/progress.sql`."""
+    if not (tokens := find_tokens((retry.token for retry in retries), connector)):
+        return
+    with_receipts = {name for name, each in get_connectors().items() if each.sends_receipts}
+    rows = [
+        {
+            "token_id": token.id,
+            "due_at": retry.due_at.astimezone(UTC).isoformat(),
+            "error": excerpt(mask_tokens(retry.error), DEFAULT_LIMITS.message),
+            "awaits_receipt": token.is_remote or token.source in with_receipts,
+        }
+        for retry in retries
+        if (token := tokens.get(parse_token(retry.token)))
+    ]
+    fetch_value("SELECT deadletters_record_retries(%s)", [json.dumps(rows)])
 
 
 @transaction.atomic(savepoint=False)

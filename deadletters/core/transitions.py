@@ -68,6 +68,11 @@ def recover(dead_letter_id: UUID, actor: str) -> RecoverResult | None:
     return None if code is None else RecoverResult(code)
 
 
+def ignore_etas(dead_letter_ids: Sequence[UUID]) -> int:
+    """Make those recoveries of locked letters that wait for their task's ETA due now, and return their number."""
+    return int(fetch_value("SELECT deadletters_ignore_etas(%s::uuid[])", [uuid_array(dead_letter_ids)]))
+
+
 def lock_calls() -> bool:
     """Keep others from finding the same calls free, until the transaction ends. Return False if one is looking."""
     return bool(fetch_value("SELECT pg_try_advisory_xact_lock(hashtext('deadletters.send_calls'))"))

@@ -3,7 +3,6 @@
 import json
 import math
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
 from functools import cache
 from typing import Any
 from uuid import UUID
@@ -110,13 +109,8 @@ class Store:
         skip_reasons = {
             str(attempt.dead_letter_id): attempt.skip_reason for attempt in completed if attempt.skip_reason
         }
-        delays = [
-            {
-                "dead_letter_id": str(attempt.dead_letter_id),
-                "due_in_ms": round((attempt.due_in or timedelta(0)) / timedelta(milliseconds=1)),
-            }
-            for attempt in attempts
-            if attempt.outcome is OutcomeKind.DELAYED
+        delayed = [
+            each.dead_letter_id for each in attempts if each.outcome in (OutcomeKind.DELAYED, OutcomeKind.FAILURE)
         ]
         updated_items = 0
         if completed:
@@ -126,8 +120,8 @@ class Store:
             )
         if redeliveries:
             updated_items += fetch_value("SELECT deadletters_settle_redelivered(%s)", [json.dumps(redeliveries)])
-        if delays:
-            updated_items += fetch_value("SELECT deadletters_settle_delayed(%s)", [json.dumps(delays)])
+        if delayed:
+            updated_items += fetch_value("SELECT deadletters_settle_delayed(%s)", [delayed])
         if updated_items:
             wakeups.wake_dispatcher()
 

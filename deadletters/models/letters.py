@@ -540,6 +540,8 @@ class RecoveryToken(models.Model):
         occurrence_number, edited_version, item_id: The failure, payload version and run item that were recovered.
         by_position: The message is sent without its parameter names, because an operator has overridden a refusal.
         sent_at: When the other system accepted the message, or it became unknown whether it has the message.
+        due_at: The ETA until which the message stays in the outbox, and later the time of its consumer's next attempt.
+        retry_error: The error after which the consumer retries, or None if it has reported no retry. Not masked.
         failed_at: When the message last failed, by the source's clock if possible.
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
         confirmed_at: When a receipt arrived.
@@ -562,6 +564,8 @@ class RecoveryToken(models.Model):
     sent_at = models.DateTimeField(null=True)
     failed_at = models.DateTimeField(null=True)
     copy_failed_at = models.DateTimeField(null=True)
+    due_at = models.DateTimeField(null=True)
+    retry_error = models.TextField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
     refusal_code = models.TextField(null=True)

@@ -327,7 +327,8 @@ class RecoveryItem(models.Model):
         is_probe: The letter is a canary that was sent to find out whether its error has cleared.
         return_count: How often the letter failed after a probe had succeeded, and then waited again.
         reason: An `ItemReason` code. `reason_params` holds the parameters of its label.
-        delayed_until: Set if the handler postponed the message with `Delay`.
+        delayed_until: When the message is due, if it has an ETA, its handler raised `Delay`, or it is retrying.
+        is_retrying: An attempt has failed since the item was sent, and was not the last.
     """
 
     item_id = models.UUIDField(primary_key=True)
@@ -348,6 +349,7 @@ class RecoveryItem(models.Model):
     sent_at = models.DateTimeField(null=True)
     deadline_at = models.DateTimeField(null=True)
     delayed_until = models.DateTimeField(null=True)
+    is_retrying = models.BooleanField(db_default=False)
     ended_at = models.DateTimeField(null=True)
     reason = models.TextField(db_default="")
     reason_params = models.JSONField(null=True)

@@ -12,6 +12,7 @@ from deadletters.audit.log import Actor, authorize, authorize_ignoring_limits
 from deadletters.common.text import make_storable
 from deadletters.core import permissions
 from deadletters.core.exceptions import reason_required
+from deadletters.core.transitions import ignore_etas
 from deadletters.letters.store import Store, move_manually
 from deadletters.models import DeadLetter
 from deadletters.operations.pauses import get_affected_sources
@@ -37,10 +38,13 @@ def run_now(*, source: str, message_id: UUID, user: Any, reason: str = "") -> Ru
         ObjectDoesNotExist: The message is no longer queued.
     """
     actor, before = _authorize_message(user, permissions.RECOVER, source, message_id)
+    letter_ids = [before.dead_letter_id] if before.dead_letter_id else []
+    Store().lock(letter_ids)
     result = controls.run_now(source, message_id)
     if result is None:
         raise ObjectDoesNotExist(str(message_id))
     if result is not RunNowResult.IN_FLIGHT:
+        ignore_etas(letter_ids)  # The deadlines of a recovery move with its message.
         _audit(actor, "run_now", source, message_id, before, {"outcome": str(result)}, reason)
         wakeups.wake(source)
     return result
@@ -108,9 +112,7 @@ def dead_letter(*, source: str, message_id: UUID, user: Any, reason: str) -> UUI
         raise ObjectDoesNotExist(str(message_id))
     if is_claimed and _is_redelivery(source, before):
         outcome = OutcomeKind.UNCONFIRMED
-        Store().settle(
-            [RecoveryAttempt(dead_letter_id=letter_id, source=source, cycle=row.cycle, outcome=outcome, due_in=None)]
-        )
+        Store().settle([RecoveryAttempt(dead_letter_id=letter_id, source=source, cycle=row.cycle, outcome=outcome)])
     wakeups.wake(source)
     hooks.wake()
     _audit(actor, "dead_letter", source, message_id, before, {}, reason, dead_letter_id=letter_id)

@@ -46,6 +46,7 @@ class Plan:
         deadline_seconds: Time after which a sent item without an outcome times out.
         wait_seconds: How long to wait for the error to clear, or 0 not to wait. See `recovery.probes`.
         duplicates: A value of `Duplicates`.
+        ignore_eta: Send Celery tasks at once, even if their sender has scheduled them for later.
         include_held: Also send held letters, whatever the reason for their hold.
         skip_warned: Skip letters that have warnings, instead of acknowledging them.
         accept_logged_errors: Close a letter as redelivered if its Celery task logs an error and returns, instead of
@@ -64,6 +65,7 @@ class Plan:
     deadline_seconds: int = 3600
     wait_seconds: int = 0
     duplicates: str = Duplicates.SEQUENTIAL.value
+    ignore_eta: bool = False
     include_held: bool = False
     skip_warned: bool = False
     accept_logged_errors: bool = False
@@ -84,7 +86,7 @@ class Plan:
             raise field_error("stop_share", _("must be more than 0 and at most 1"))
         _validate_integer("deadline_seconds", self.deadline_seconds, 1, MAX_DEADLINE_SECONDS)
         _validate_integer("wait_seconds", self.wait_seconds, 0, MAX_WAIT_SECONDS)
-        for name in ("include_held", "skip_warned", "accept_logged_errors", "by_position"):
+        for name in ("ignore_eta", "include_held", "skip_warned", "accept_logged_errors", "by_position"):
             if not isinstance(getattr(self, name), bool):
                 raise field_error(name, _("must be true or false"))
         if self.duplicates not in Duplicates.values:
@@ -161,6 +163,8 @@ class Plan:
             parts.append(_("identical calls concurrently"))
         elif self.duplicates == Duplicates.NEWEST:
             parts.append(_("only the newest of identical calls"))
+        if self.ignore_eta:
+            parts.append(_("sending scheduled tasks now"))
         if self.include_held:
             parts.append(_("including held letters"))
         if self.skip_warned:

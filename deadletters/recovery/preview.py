@@ -40,6 +40,10 @@ _RISK_LABELS = {
         gettext_noop("This error occurred in the last 5 minutes"),
         gettext_noop("These letters will fail again unless it has cleared or been fixed since."),
     ),
+    "scheduled": (
+        gettext_noop("Scheduled for later"),
+        gettext_noop("Each of these tasks is sent at its ETA, unless you send scheduled tasks now."),
+    ),
     "expected": (
         gettext_noop("The task expects this error"),
         gettext_noop("It is listed in “throws”, so it may be a normal outcome. Check that the work is still wanted."),
@@ -143,6 +147,10 @@ class Preview:
     now: datetime
 
     @property
+    def has_scheduled_tasks(self) -> bool:
+        return any(risk.key == "scheduled" for risk in self.risks)
+
+    @property
     def is_incomplete(self) -> bool:
         sections = (self.breakdowns, self.errors, self.ages, self.stream_count, self.identical_calls, self.unsendable)
         return None in sections
@@ -208,6 +216,7 @@ def _find_risks(
 ) -> Iterator[Risk]:
     results = {
         "handled_before": _load(risks.find_handled_before, run_id),
+        "scheduled": _load(risks.find_scheduled, run_id, now),
         "expected": _load(risks.find_expected, run_id),
         **(_load(risks.find_task_risks, run_id) or dict.fromkeys(["linked", "unchecked", "unnamed", "refused"])),
         "overtaken": _load(risks.find_overtaken, run_id),

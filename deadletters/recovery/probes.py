@@ -99,8 +99,10 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     # Read these first. A letter that fails in between then counts as in flight, or as waiting, but never as neither.
     sent = run.items.filter(state=ItemState.SENT)
     in_flight = sent.exists()
-    # A probe can have a later timeout, for example after a handler's delay. That must not postpone the next probe.
-    awaits_probe = sent.filter(sent_at__gt=now - MAX_INTERVAL, is_probe=True).exists()
+    is_awaited = Q(sent_at__gt=now - MAX_INTERVAL)
+    if now < run.wait_ends_at:  # A probe that is due later is not replaced, but does not prolong the run's wait.
+        is_awaited |= Q(delayed_until__gt=now - MAX_INTERVAL)
+    awaits_probe = sent.filter(is_awaited, is_probe=True).exists()
     store.withdraw_blocked_items(run.pk)
     return_failed_items(run, sent_before=now)
 

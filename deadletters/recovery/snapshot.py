@@ -33,6 +33,7 @@ _INSERT_ITEMS_SQL = f"""
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
            l.dead_lettered_at, l.queue_position, l.source_table, l.call_id,
+           deadletters_get_eta(l.metadata, l.origin, l.envelope, now()) AS eta,
            CASE WHEN l.source_table <> ALL (%s::text[]) THEN 'not_permitted'
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERING} THEN 'recovering'
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERED} THEN 'recovered'
@@ -48,13 +49,15 @@ WITH letters AS MATERIALIZED (
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
      LIMIT %s
 ), numbered AS (
-    SELECT *, %s + row_number() OVER (ORDER BY queue_position, dead_lettered_at, dead_letter_id) AS number FROM letters
+    SELECT *,
+           %s + row_number() OVER (ORDER BY eta NULLS FIRST, queue_position, dead_lettered_at, dead_letter_id) AS number
+      FROM letters
 ), inserted AS (
 INSERT INTO deadletters_recovery_items (
        item_id, run_id, dead_letter_id, position, stream_id, cycle, row_version, fingerprint, fingerprint_version,
-       call_id, state, ended_at, reason, reason_params)
+       call_id, delayed_until, state, ended_at, reason, reason_params)
 SELECT (left(md5(run.id::text), 20) || lpad(to_hex(l.number), 12, '0'))::uuid, run.id, l.dead_letter_id, l.number,
-       l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version, l.call_id,
+       l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version, l.call_id, l.eta,
        CASE WHEN l.skip_reason IS NULL THEN 'waiting' ELSE 'skipped' END,
        CASE WHEN l.skip_reason IS NOT NULL THEN now() END, coalesce(l.skip_reason, ''),
        CASE WHEN l.skip_reason IN ('recovering', 'recovered') THEN deadletters_recovered_by(l.dead_letter_id) END

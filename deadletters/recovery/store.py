@@ -9,7 +9,7 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
 from deadletters.connectors import destinations
-from deadletters.core.transitions import lock_calls
+from deadletters.core.transitions import ignore_etas, lock_calls
 from deadletters.core.wakeups import wake_dispatcher_after
 from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, RunKind, RunState
 from deadletters.models.letters import RecoveryToken
@@ -26,7 +26,7 @@ _MARK_CANARIES_SQL = """
 WITH waiting AS (
     SELECT item_id, dead_letter_id, position,
            row_number() OVER (PARTITION BY coalesce(stream_id, call_id, item_id) ORDER BY position) = 1 AS is_first
-      FROM deadletters_recovery_items WHERE run_id = %s AND state = 'waiting'
+      FROM deadletters_recovery_items WHERE run_id = %s AND state = 'waiting' AND (delayed_until > now()) IS NOT TRUE
 ), ranked AS (
     SELECT i.item_id, row_number() OVER (
            PARTITION BY l.message_type, l.destination, l.perspective_name ORDER BY i.position DESC) AS rank
@@ -113,6 +113,10 @@ def send_items(run: RecoveryRun, plan: Plan, limit: int) -> tuple[dict[str, int]
 def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
     """Return the waiting items whose call is not in flight in any run. With a patch, nor may their stream be."""
     items = run.items.filter(state=ItemState.WAITING)
+    if plan.is_in_canary(run) and not plan.ignore_eta:
+        due_items = items.exclude(delayed_until__gt=Now())
+        if due_items.exists():  # They would have to wait for a canary that is not due.
+            items = due_items
     if run.patch:
         busy_streams = run.items.filter(state=ItemState.SENT, stream_id__isnull=False).values("stream_id")
         items = items.exclude(stream_id__in=busy_streams)
@@ -161,6 +165,9 @@ def send_batch(run: RecoveryRun, plan: Plan, item_ids: list[UUID]) -> tuple[dict
         letters = DeadLetter.objects.alias(signature=RawSQL(SIGNATURE_SQL, [], TextField()))  # noqa: S611 - a constant
         covered = letters.filter(pk__in=letter_ids, signature__in=plan.refused_signatures)
         RecoveryToken.objects.filter(dead_letter__in=covered, item_id__in=item_ids).update(by_position=True)
+    if plan.ignore_eta:
+        sent = RecoveryItem.objects.filter(pk__in=item_ids, state=ItemState.SENT)
+        ignore_etas(list(sent.values_list("dead_letter_id", flat=True)))
     skipped = counts.pop(None, 0)
     return counts, skipped
 

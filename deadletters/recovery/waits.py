@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy as _
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryRun, RunState
+from deadletters.models.letters import RecoveryToken
 from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.operations.queries import messages, pauses
 from deadletters.recovery import store
@@ -32,7 +33,8 @@ class WaitKind(models.TextChoices):
     OBSERVATION = "observation", _("Waiting to see whether the unconfirmed canaries fail again")
     IMPORT = "import", _("Waiting for an import from %(connector)s, to see whether the canaries failed again")
     OUTCOMES = "outcomes", _("Waiting for letters in flight: %(count)s without an outcome")
-    DELAY = "delay", _("Waiting for letters in flight: %(count)s delayed by the handler")
+    DELAY = "delay", _("Waiting for letters in flight: %(count)s scheduled for later")
+    RETRY = "retry", _("Waiting for a retry: %(count)s without an outcome")
     PAUSED_QUEUE = "paused_queue", _("Waiting for a paused queue: %(count)s without an outcome")
     SAME_CALL = "same_call", _("Waiting for an identical call that is being recovered outside this run")
     RATE = "rate", _("Waiting for the rate limit")
@@ -46,6 +48,8 @@ class Wait:
         until: When the wait ends at the latest, if that is known.
         count: The number of letters without an outcome. `letter_ids` are the oldest of them.
         next_send_at: When the run sends its next probe, or an extra letter if there is still no outcome.
+        due_at: When the first of the letters that are delayed or retrying is due.
+        error: The masked error of the first letter that is retrying.
     """
 
     kind: WaitKind
@@ -55,6 +59,8 @@ class Wait:
     letter_ids: Sequence[UUID] = ()
     next_send_at: datetime | None = None
     connector: str = ""
+    due_at: datetime | None = None
+    error: str = ""
 
     @property
     def can_end(self) -> bool:
@@ -62,7 +68,8 @@ class Wait:
 
     def describe(self) -> str:
         """Return a translated sentence, without the times."""
-        return format_reason(WaitKind, self.kind, {"count": self.count, "connector": self.connector})
+        text = format_reason(WaitKind, self.kind, {"count": self.count, "connector": self.connector})
+        return f"{text} ({self.error})" if self.error else text
 
 
 def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per kind of wait, in order of precedence
@@ -106,7 +113,9 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
     if redelivered_at is None:
         return None
-    observed_until = redelivered_at + timedelta(seconds=conf().observation_seconds)
+    tokens = RecoveryToken.objects.filter(dead_letter__in=canaries.values("dead_letter_id"), item_id__in=canaries)
+    due_at = tokens.aggregate(latest=Max("due_at"))["latest"] or redelivered_at  # A worker may have reported a retry.
+    observed_until = max(redelivered_at, due_at) + timedelta(seconds=conf().observation_seconds)
     if database_now() < observed_until:
         return Wait(kind=WaitKind.OBSERVATION, since=redelivered_at, until=observed_until)
     sources = DeadLetter.objects.filter(pk__in=canaries.values("dead_letter_id")).values_list("source_table", flat=True)
@@ -121,18 +130,26 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
 
 def _get_outcome_wait(run: RecoveryRun, plan: Plan, counts: ItemCounts, now: datetime) -> Wait | None:
     sent = run.items.filter(state=ItemState.SENT)
-    totals = sent.aggregate(count=Count("*"), since=Min("sent_at"), until=Max("deadline_at"))
+    totals = sent.aggregate(
+        count=Count("*"), since=Min("sent_at"), until=Max("deadline_at"), due_at=Min("delayed_until")
+    )
     if not totals["count"]:
         return None
     oldest = sent.order_by("sent_at", "position")[:MAX_LISTED_LETTERS]
     letter_ids = list(oldest.values_list("dead_letter_id", flat=True))
+    retrying = list(
+        sent.filter(is_retrying=True).order_by("delayed_until").values_list("dead_letter_id", flat=True)[:1]
+    )
     if pauses.get_active(now).exists() and any(
         model._default_manager.filter(pauses.is_paused(source, now), dead_letter_id__in=letter_ids).exists()
         for source, model in messages.MODELS.items()
     ):
         kind = WaitKind.PAUSED_QUEUE
-    elif not counts.in_flight:
+    elif retrying:
+        kind = WaitKind.RETRY
+    elif not sent.exclude(delayed_until__gt=now).exists():
         kind = WaitKind.DELAY
     else:
         kind = WaitKind.CANARY if plan.is_in_canary(run) or run.waiting_since else WaitKind.OUTCOMES
-    return Wait(kind=kind, letter_ids=letter_ids, next_send_at=counts.next_extra_at, **totals)
+    error = next(iter(runs.get_retry_errors(retrying).values()), "")
+    return Wait(kind=kind, letter_ids=letter_ids, error=error, next_send_at=counts.next_extra_at, **totals)

@@ -4,6 +4,7 @@ The window starts at the size of the canary and grows with each success, so a ha
 letters before the stop rule applies. A letter that was lost, for example with a killed worker, must not keep its place
 until it times out. But a lost letter looks like one whose consumer is slow or down. So a run with a full window sends
 single extra letters, at doubling intervals. If one gets an outcome, the letters that it overtook leave the window.
+A letter that is not due yet is not lost, so these intervals start when it is due.
 """
 
 import math
@@ -13,6 +14,7 @@ from datetime import datetime, timedelta
 from typing import Self
 
 from django.db.models import Count, Max, Min, Q
+from django.db.models.functions import Coalesce
 
 from deadletters.models import ItemState, RecoveryRun
 from deadletters.models.run_reasons import ItemReason
@@ -34,7 +36,8 @@ class ItemCounts:
     Attributes:
         waiting: Unsent items, counted up to the plan's in-flight limit.
         in_flight: Sent items without an outcome, excluding the delayed ones.
-        delayed: Sent items whose handler raised `Delay`. They take no place in the window.
+        delayed: Sent items that have an ETA, or whose handler raised `Delay`. They take no place in the window. A
+            canary keeps its place, and so does an item that is retrying, which may be about to fail.
         succeeded: Recovered and redelivered items that were sent since the run's `restarted_at`, counted up to
             `Plan.get_success_limit`.
         failed: Failed and timed out items that were sent since then, unless an operator ended the wait for them.
@@ -57,11 +60,14 @@ class ItemCounts:
     @classmethod
     def load(cls, run: RecoveryRun, plan: Plan) -> Self:
         items = run.items.order_by()
+        is_in_flight = Q(state=ItemState.SENT)
+        if not plan.is_in_canary(run):
+            is_in_flight &= Q(delayed_until=None) | Q(is_retrying=True)
         is_counted = Q(sent_at__gte=run.restarted_at) if run.restarted_at else Q()
         is_failed = Q(state__in=_FAILED) | Q(state=ItemState.TIMED_OUT) & ~Q(reason=ItemReason.WAIT_ENDED)
         totals = items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT, *_FAILED]).aggregate(
-            in_flight=Count("state", filter=Q(state=ItemState.SENT, delayed_until=None)),
-            delayed=Count("state", filter=Q(state=ItemState.SENT, delayed_until__isnull=False)),
+            in_flight=Count("state", filter=is_in_flight),
+            delayed=Count("state", filter=Q(state=ItemState.SENT) & ~is_in_flight),
             failed=Count("state", filter=is_failed & is_counted),
         )
         # Nearly all items are waiting or have succeeded. Counting them all would slow every step of a large run.
@@ -70,18 +76,18 @@ class ItemCounts:
         counts = cls(waiting=waiting.count(), succeeded=succeeded.count(), **totals)
         # These queries can read the whole run. A large run soon reaches its in-flight limit and no longer needs them.
         if counts.waiting and 0 < counts.in_flight < plan.in_flight and counts.get_window(run, plan) < plan.in_flight:
-            counts._count_overdue(run)
+            counts._count_overdue(run, is_in_flight)
         return counts
 
-    def _count_overdue(self, run: RecoveryRun) -> None:
+    def _count_overdue(self, run: RecoveryRun, is_in_flight: Q) -> None:
         now = database_now()
-        in_flight = run.items.filter(state=ItemState.SENT, delayed_until=None)
-        oldest = in_flight.aggregate(at=Min("sent_at"))["at"]
+        in_flight = run.items.filter(is_in_flight).annotate(due_at=Coalesce("delayed_until", "sent_at"))
+        oldest = in_flight.aggregate(at=Min("due_at"))["at"]
         if oldest and oldest <= now - OVERDUE_AFTER:
             answered = run.items.filter(state__in=[*_SUCCEEDED, *_FAILED]).aggregate(at=Max("sent_at"))["at"]
-            is_overtaken = Q(sent_at__lt=min(answered or oldest, now - OVERDUE_AFTER))
+            is_overtaken = Q(due_at__lt=min(answered or oldest, now - OVERDUE_AFTER))
             row = in_flight.aggregate(
-                overtaken=Count("pk", filter=is_overtaken), at=Min("sent_at", filter=~is_overtaken)
+                overtaken=Count("pk", filter=is_overtaken), at=Min("due_at", filter=~is_overtaken)
             )
             self.overtaken, oldest = row["overtaken"], row["at"]
         if oldest:

@@ -24,7 +24,7 @@ from deadletters.letters.tasks import describe_task
 from deadletters.lifecycle import HELD, HOLD_REASONS, Decision
 from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
-from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.recovery.queries.letter_waits import get_eta, get_wait
 from deadletters.reports import export_queries
 from deadletters.reports.export_formats import ExportFormat, stream_export
 from deadletters.reports.shapes import (
@@ -124,6 +124,7 @@ LETTER_WAIT = Shape(
     reason=Text(lambda wait: str(wait.decision.reason)),
     way_out=Text(lambda wait: str(wait.decision.way_out), help_text="What ends the wait."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
+    error=Masked(help_text="The error after which a recovery is retrying, or an empty string."),
 )
 LETTER = Shape(
     "Letter",
@@ -131,6 +132,7 @@ LETTER = Shape(
     source_reason=LETTER_ROW.fields["source_reason"],
     hold_reason=LETTER_ROW.fields["hold_reason"],
     wait=Nested(LETTER_WAIT, lambda letter: get_wait(letter, now=timezone.now()), null=True),
+    eta=Time(get_eta, null=True, help_text="The future time for which the sender has scheduled the task."),
     fingerprint_version=Integer("error_fingerprint_version", null=True),
     original_message_id=Id("original_id", null=True),
     sent_at=Time(null=True, help_text="When an inbox message or an event was stored."),

@@ -86,6 +86,7 @@ RUN_WAIT = Shape(
     dead_letter_ids=List(Id(), "letter_ids", help_text="The oldest of those letters."),
     since=Time(),
     until=Time(null=True, help_text="When the wait ends at the latest."),
+    due_at=Time(null=True, help_text="When the first letter that is delayed or retrying is due."),
     next_send_at=Time(null=True, help_text="When the next probe or extra letter is sent."),
 )
 IDENTICAL_CALLS = Shape(

@@ -23,6 +23,7 @@ SQL_DIR = Path(__file__).parent
 FILES = [
     "letters.sql",
     "lifecycle.sql",
+    "progress.sql",
     "warnings.sql",
     "fingerprints.sql",
     "builds.sql",
@@ -80,6 +81,7 @@ CONSTANTS = {
         for code, rule in lifecycle.WARNING_RULES.items()
     ),
     "outcome_timeout": f"interval '{lifecycle.OUTCOME_TIMEOUT.total_seconds():g} seconds'",
+    "max_retry_delay": f"interval '{lifecycle.MAX_RETRY_DELAY.days} days'",
     "max_handler_recoveries": str(lifecycle.MAX_HANDLER_RECOVERIES),
 }
 

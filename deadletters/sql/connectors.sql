@@ -299,23 +299,29 @@ END $$;
 --
 -- The message of a remote source waits for a worker of that source; see remote.sql.
 --
+-- A task with an ETA stays in the outbox until then. It counts as created at that time, from which waits are measured.
+-- It has no stream, which it would block, and is not tied to a build that may be gone by then.
+--
 -- p_messages: as for deadletters_emit_wh_outbox. Only those whose source is 'connector' are used.
 -- p_generation: the target of a build retry. If a worker of a remote source has that build, no other may claim the message.
 -- Returns the ids of the letters. The caller has locked them.
 CREATE FUNCTION deadletters_emit_redeliveries(p_messages jsonb, p_generation text, p_now timestamptz) RETURNS SETOF uuid
 LANGUAGE sql AS $$
     INSERT INTO wh_outbox (message_id, message_type, destination, event_data, stream_id, cycle, max_attempts,
-                           scheduled_for, dead_letter_id, recovery_item_id, only_generation)
+                           created_at, scheduled_for, dead_letter_id, recovery_item_id, only_generation)
     SELECT gen_random_uuid(), l.message_type, coalesce('{{remote_prefix}}' || remote.name, 'connector:' || l.source_table),
            jsonb_strip_nulls(jsonb_build_object(
                'dead_letter_id', l.dead_letter_id, 'destination', l.destination,
                'broker', CASE WHEN remote.name IS NOT NULL THEN l.metadata #>> '{properties, deadletters, broker}' END)),
-           CASE WHEN remote.name IS NULL THEN l.stream_id END, l.cycle + 1,
-           CASE WHEN item.is_canary AND remote.name IS NULL THEN 1 ELSE 3 END, p_now, l.dead_letter_id, s.item_id,
-           (SELECT k.build FROM deadletters_source_workers k WHERE k.source = remote.name AND k.build = p_generation LIMIT 1)
+           CASE WHEN remote.name IS NULL AND task.eta IS NULL THEN l.stream_id END, l.cycle + 1,
+           CASE WHEN item.is_canary AND remote.name IS NULL THEN 1 ELSE 3 END,
+           coalesce(task.eta, p_now), coalesce(task.eta, p_now), l.dead_letter_id, s.item_id,
+           (SELECT k.build FROM deadletters_source_workers k
+             WHERE k.source = remote.name AND k.build = p_generation AND (task.eta > p_now + {{outcome_timeout}}) IS NOT TRUE LIMIT 1)
       FROM jsonb_to_recordset(p_messages) AS s(dead_letter_id uuid, item_id uuid, source text)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l
       LEFT JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = s.item_id LIMIT 1) item ON true
+     CROSS JOIN LATERAL (SELECT deadletters_get_eta(l.metadata, l.origin, l.envelope, p_now) AS eta OFFSET 0) task
       LEFT JOIN deadletters_remote_sources remote ON remote.name = l.source_table
      WHERE s.source = 'connector'
      ORDER BY item.position

@@ -32,8 +32,8 @@ $$;
 
 -- Returns a letter's message in {{work}}; see deadletters_queued_message. Takes no locks.
 CREATE FUNCTION deadletters_queued_message_{{work}}(p_letter uuid)
-RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, is_idle boolean) LANGUAGE sql STABLE AS $$
-    SELECT w.cycle, w.attempts - w.releases, w.scheduled_for,
+RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
+    SELECT w.cycle, w.attempts - w.releases, w.scheduled_for, w.error,
            w.lease_token IS NULL AND NOT w.suspect AND w.failure_reason IS DISTINCT FROM {{FailureReason.LEASE_EXPIRED}}
            AND NOT (starts_with({{lane}}, '{{remote_prefix}}') AND w.attempts > 0)  -- A worker had claimed it.
            AND (SELECT s.lease_token FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id) IS NULL

@@ -279,7 +279,7 @@ BEGIN
                                      ELSE {{Disposition.HOLD_INDEFINITELY}} END;
 
         decision := CASE
-            WHEN recovery_status = {{RecoveryStatus.RECOVERING}} THEN 'recovering'
+            WHEN recovery_status = {{RecoveryStatus.RECOVERING}} THEN NULL  -- Decided below.
             WHEN recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN 'given_up'
             WHEN recovery_status NOT IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}) THEN 'inactive'
             WHEN l.restriction IN ('given_up', 'held', 'group_held') THEN l.restriction
@@ -325,6 +325,8 @@ BEGIN
         waits_until := CASE WHEN decision IN ('scheduled', 'muted') THEN next_recovery_at END;
         IF decision = 'in_flight' THEN
             SELECT max(w.waits_until) INTO waits_until FROM deadletters_get_warnings(l.dead_letter_id, p_now) w;
+        ELSIF recovery_status = {{RecoveryStatus.RECOVERING}} THEN
+            SELECT p.decision, p.due_at INTO decision, waits_until FROM deadletters_get_progress(l.dead_letter_id, p_now) p;
         END IF;
         is_changed := recovery_status <> l.recovery_status OR operator_disposition <> l.operator_disposition
             OR hold_reason IS DISTINCT FROM l.stored_hold_reason

@@ -37,14 +37,15 @@ CREATE FUNCTION deadletters_find_probes(p_run uuid, p_limit integer, p_near bigi
 RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
     SELECT i.item_id
       FROM (SELECT * FROM (
-                   SELECT item_id, dead_letter_id, position, created_at, sent_at FROM deadletters_recovery_items
+                   SELECT item_id, dead_letter_id, position, created_at, sent_at, delayed_until FROM deadletters_recovery_items
                     WHERE run_id = p_run AND state = 'waiting' AND stream_id IS NULL
                    UNION ALL
-                   (SELECT DISTINCT ON (stream_id) item_id, dead_letter_id, position, created_at, sent_at
+                   (SELECT DISTINCT ON (stream_id) item_id, dead_letter_id, position, created_at, sent_at, delayed_until
                       FROM deadletters_recovery_items
                      WHERE run_id = p_run AND state = 'waiting' AND stream_id IS NOT NULL
                      ORDER BY stream_id, position)) heads
-             ORDER BY CASE p_prefer
+             ORDER BY greatest(delayed_until, now()),  -- Tasks with an ETA come last.
+                      CASE p_prefer
                       WHEN 'longest_wait' THEN date_part('epoch', coalesce(sent_at, created_at))
                       WHEN 'newest' THEN date_part('epoch', now() - created_at) ^ 2
                                          / greatest(date_part('epoch', now() - coalesce(sent_at, created_at)), 1) END,

@@ -4,8 +4,9 @@
 CREATE FUNCTION deadletters_issue_tokens(p_letters uuid[], p_now timestamptz) RETURNS void
 LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
-    INSERT INTO deadletters_recovery_tokens (dead_letter_id, cycle, occurrence_number, edited_version, item_id, issued_at)
-    SELECT l.dead_letter_id, l.cycle + 1, l.occurrence_count, l.edited_version, l.current_item_id, p_now
+    INSERT INTO deadletters_recovery_tokens (dead_letter_id, cycle, occurrence_number, edited_version, item_id, issued_at, due_at)
+    SELECT l.dead_letter_id, l.cycle + 1, l.occurrence_count, l.edited_version, l.current_item_id, p_now,
+           deadletters_get_eta(l.metadata, l.origin, l.envelope, p_now)
       FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (p_letters) AND (l.origin IS NOT NULL OR l.source_table = 'wh_outbox');
 END $$;
@@ -107,7 +108,7 @@ BEGIN
            SET refusal_code = v_refusal ->> 'code', refusal_text = v_refusal ->> 'text',
                refused_at = CASE WHEN p_is_from_consumer THEN p_now END
          WHERE t.id = (v_refusal ->> 'token_id')::bigint AND t.refused_at IS NULL
-           AND (p_is_from_consumer OR num_nonnulls(t.failed_at, t.confirmed_at) = 0)
+           AND (p_is_from_consumer OR num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) = 0)
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT FOUND;
 

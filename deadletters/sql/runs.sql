@@ -36,6 +36,8 @@ LANGUAGE sql STABLE AS $$
                 -- Such a task does not continue its workflow again.
                 p_letter.origin ? 'linked_tasks' AND p_letter.metadata -> 'headers' ? 'deadletters-workflow-sent',
                 CASE WHEN p_letter.edited_version IS NOT NULL THEN deadletters_hash_edit(p_letter.dead_letter_id) END)::text
+                -- Calls that are scheduled for different times must neither replace nor wait for each other.
+                || concat(date_part('epoch', deadletters_get_eta(p_letter.metadata, p_letter.origin, p_letter.envelope, now())))
            WHEN p_letter.source_table = 'wh_inbox' AND p_letter.metadata -> 'headers' ? 'task-backend' THEN
                 ROW(p_letter.message_type, p_letter.metadata #> '{headers,task-queue}', sha256(p_letter.envelope_raw))::text
                 || nullif(deadletters_json_start(p_letter.envelope -> 'event_data', 2147483647), '')
@@ -125,36 +127,43 @@ DECLARE
          CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = requested.id LIMIT 1) i
          WHERE i.state = 'waiting');
     v_sent uuid[];
+    v_outgoing uuid[];
     v_skipped jsonb;
     v_sources text[];
+    v_etas jsonb;
 BEGIN
     -- A deferred constraint on a queue table would otherwise fail the whole batch at commit.
     SET CONSTRAINTS ALL IMMEDIATE;
     SELECT array_agg(r.item_id) FILTER (WHERE r.outcome = 'sent'), jsonb_agg(r) FILTER (WHERE r.outcome <> 'sent'),
-           array_agg(CASE WHEN r.outcome = 'sent' THEN r.source END)
-      INTO v_sent, v_skipped, v_sources
+           array_agg(CASE WHEN r.outcome = 'sent' THEN r.source END),
+           array_agg(r.dead_letter_id) FILTER (WHERE r.outcome = 'sent' AND r.source = 'wh_outbox')
+      INTO v_sent, v_skipped, v_sources, v_outgoing
       FROM deadletters_recover_batch(v_requests, p_actor, p_kind, p_generation, p_now) r;
+    SELECT jsonb_object_agg(t.item_id, t.due_at) INTO v_etas
+      FROM unnest(v_outgoing) AS letter(id), deadletters_get_latest_token(letter.id) t WHERE t.due_at IS NOT NULL;
 
-    UPDATE deadletters_recovery_items SET state = 'sent', sent_at = p_now, deadline_at = p_now + p_timeout
+    UPDATE deadletters_recovery_items i
+       SET state = 'sent', sent_at = p_now, is_retrying = false,
+           delayed_until = (v_etas ->> i.item_id::text)::timestamptz,
+           deadline_at = coalesce((v_etas ->> i.item_id::text)::timestamptz, p_now) + p_timeout
      WHERE item_id = ANY (v_sent);
     PERFORM deadletters_skip_items(v_skipped, p_now);
     RETURN QUERY SELECT name, count(*) FROM unnest(v_sources) AS name GROUP BY 1;
 END $$;
 
--- Records that handlers delayed recovered messages. Each item's timeout restarts at the end of its delay.
+-- Records that the messages of letters wait in their queues after a delay or a failed attempt. Each item's timeout
+-- restarts when its message is due.
 --
--- p_delays: array of {dead_letter_id, due_in_ms}. Returns the number of items updated. Locks: the items.
-CREATE FUNCTION deadletters_settle_delayed(p_delays jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
-LANGUAGE plpgsql AS $$
+-- Returns the number of items updated. Locks: the items.
+CREATE FUNCTION deadletters_settle_delayed(p_letters uuid[]) RETURNS integer LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_count integer;
 BEGIN
     UPDATE deadletters_recovery_items i
-       SET delayed_until = p_now + d.due_in_ms * interval '1 ms',
-           deadline_at = p_now + d.due_in_ms * interval '1 ms'
-                         + coalesce((r.plan ->> 'deadline_seconds')::integer, 3600) * interval '1 s'
-      FROM jsonb_to_recordset(p_delays) AS d(dead_letter_id uuid, due_in_ms bigint), deadletters_recovery_runs r
-     WHERE i.dead_letter_id = d.dead_letter_id AND i.state = 'sent' AND r.run_id = i.run_id;
+       SET delayed_until = m.scheduled_for, is_retrying = m.error IS NOT NULL,
+           deadline_at = m.scheduled_for + deadletters_get_run_timeout(i.run_id)
+      FROM unnest(p_letters) AS letter(id), LATERAL (SELECT * FROM deadletters_queued_message(letter.id) LIMIT 1) m
+     WHERE i.dead_letter_id = ANY (p_letters) AND i.dead_letter_id = letter.id AND (i.state = 'sent') IS TRUE;
     GET DIAGNOSTICS v_count = ROW_COUNT;
     RETURN v_count;
 END $$;

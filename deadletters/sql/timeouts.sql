@@ -151,7 +151,8 @@ DECLARE
     v_letters uuid[] := ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.last_recovery_at < v_cutoff
-           -- A retry or a delay restarts the timeout.
+           -- An ETA, a retry or a delay restarts the timeout.
+           AND NOT EXISTS (SELECT FROM deadletters_get_latest_token(l.dead_letter_id) t WHERE t.due_at >= v_cutoff)
            AND EXISTS (SELECT FROM deadletters_queued_message(l.dead_letter_id) m
                         WHERE m.scheduled_for <= CASE m.attempts WHEN 0 THEN p_now ELSE v_cutoff END)
            AND NOT EXISTS (SELECT FROM deadletters_recovery_items i
@@ -193,6 +194,7 @@ CREATE FUNCTION deadletters_time_out_receipts(
         SELECT l.dead_letter_id FROM wh_dead_letters l
          WHERE l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NOT NULL
            AND coalesce((SELECT i.deadline_at FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id),
-                        l.redelivered_at + p_timeout) <= p_now
+                        greatest(l.redelivered_at, (SELECT t.due_at FROM deadletters_get_latest_token(l.dead_letter_id) t))
+                        + p_timeout) <= p_now
          LIMIT p_limit FOR UPDATE SKIP LOCKED), p_now, 'no_receipt')
 $$;

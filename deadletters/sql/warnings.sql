@@ -28,7 +28,7 @@ BEGIN
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
            SELECT bool_or(t.confirmed_at IS NOT NULL) AS has_succeeded,
-                  max(t.sent_at) FILTER (WHERE deadletters_awaits_outcome(t)) AS awaited_since
+                  max(greatest(t.sent_at, t.due_at)) FILTER (WHERE deadletters_awaits_outcome(t)) AS awaited_since
              FROM deadletters_recovery_tokens t
             WHERE t.dead_letter_id = l.dead_letter_id
               AND l.recovery_status NOT IN ({{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.RECOVERED}})) t

@@ -4,7 +4,7 @@
 --
 -- is_idle: no drainer or worker has the message, and none has lost it. One that was lost may yet be handled.
 CREATE FUNCTION deadletters_queued_message(p_letter uuid)
-RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, is_idle boolean) LANGUAGE sql STABLE AS $$
+RETURNS TABLE (cycle integer, attempts integer, scheduled_for timestamptz, error text, is_idle boolean) LANGUAGE sql STABLE AS $$
     SELECT * FROM deadletters_queued_message_wh_inbox(p_letter)
     UNION ALL
     SELECT * FROM deadletters_queued_message_wh_outbox(p_letter)

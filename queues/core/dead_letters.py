@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
@@ -73,7 +72,6 @@ class RecoveryAttempt:
     Attributes:
         source: The table that the message was claimed from.
         cycle: The message's delivery cycle.
-        due_in: The time until the next attempt, if the handler raised `Delay`.
         skip_reason: Set if the message was removed from its queue without calling its handler.
     """
 
@@ -81,7 +79,6 @@ class RecoveryAttempt:
     source: str
     cycle: int
     outcome: OutcomeKind
-    due_in: timedelta | None
     skip_reason: str | None = None
 
 

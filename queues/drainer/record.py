@@ -68,7 +68,6 @@ def _describe_recovery(result: Result) -> RecoveryAttempt:
         source=result.delivery.lease.queue.source,
         cycle=row.cycle,
         outcome=OutcomeKind.UNCONFIRMED if result.cause is Cause.WORKER_LOST else result.kind,
-        due_in=result.delay,
         skip_reason=result.skip_reason,
     )
 
@@ -135,7 +134,6 @@ def save_late_publish(message: MessageIdentity) -> None:
                 source=OUTBOX,
                 cycle=queued.cycle,
                 outcome=OutcomeKind.SUCCESS,
-                due_in=None,
             )
             store.settle([attempt])
     elif store:

@@ -1,7 +1,7 @@
 """A worker of a remote source, as the dashboard sees it."""
 
 import json
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
@@ -22,6 +22,10 @@ def failure(**fields: Any) -> dict[str, Any]:
 
 def receipt(token: str, **fields: Any) -> dict[str, Any]:
     return {"record_id": uuid4().hex, "kind": "receipt", "token": token, **fields}
+
+
+def retry(token: str, due_at: datetime, error: str = "OSError: busy") -> dict[str, Any]:
+    return {"record_id": uuid4().hex, "kind": "retry", "token": token, "due_at": due_at.isoformat(), "error": error}
 
 
 def acknowledgement(recovery: dict[str, Any], outcome: str = "published", **fields: Any) -> dict[str, Any]:

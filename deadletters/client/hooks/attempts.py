@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 from pathlib import Path
 from traceback import walk_tb
 from typing import Any, NamedTuple
@@ -38,6 +39,7 @@ from deadletters.client.messaging.messages import (
     REDELIVERED_HEADER,
     REPLACEMENT_HEADER,
     Recovery,
+    parse_eta,
 )
 from deadletters.client.storage import journal
 from deadletters.common.failures.failure import Failure, attribution
@@ -92,6 +94,9 @@ class Outcome:
     has_returned: bool = False
     error_classes: tuple[str, ...] = ()
     """The result of `list_error_classes` for the exception of a failure."""
+    retry_at: datetime | None = None
+    """When the retry of a recovered task is due. `retry_error` is the summary of its reason."""
+    retry_error: str = field(default="", repr=False)
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
@@ -120,6 +125,7 @@ class Attempt:
         slot: The task's entry in the journal.
         follows_delivery: An earlier delivery of the task may have died.
         published: The `retries` header of each message that was published with the task's name, by its ID.
+        retry_at: When the retry that a recovered task has published is due.
         earlier_error: The exception that was being handled when the attempt began. A pool process that Celery forks
             while it handles a lost connection has one for all its life.
     """
@@ -135,6 +141,7 @@ class Attempt:
     outcome: Outcome | None = None
     published: dict[str, Any] = field(default_factory=dict)
     earlier_error: BaseException | None = None
+    retry_at: datetime | None = None
 
     @contextmanager
     def observe(self) -> Iterator[None]:
@@ -280,6 +287,9 @@ def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -
     if attempt and sender == attempt.task_name:
         fields = _get_fields(headers, body)
         attempt.published[str(fields.get("id"))] = fields.get("retries")
+        if attempt.recovery and fields.get("id") == attempt.task_id:
+            now = datetime.now(UTC)
+            attempt.retry_at = max(parse_eta(fields.get("eta")) or now, now)
         if attempt.is_retried:
             journal.mark(attempt.slot, journal.RETRIED)
 
@@ -310,7 +320,9 @@ def _find_outcome(attempt: Attempt, task: Task, state: str | None, value: Any, e
         error: An exception that Celery has not handled, such as one from the result backend or from `on_failure`.
     """
     if attempt.is_retried:  # Whatever happened afterwards, the next attempt decides.
-        return Outcome(states.RETRY)
+        cause = value.exc if isinstance(value, Retry) else value
+        summary = attribution(cause).message if attempt.recovery and isinstance(cause, BaseException) else ""
+        return Outcome(states.RETRY, retry_at=attempt.retry_at, retry_error=summary)
     if state == states.SUCCESS:
         return Outcome.from_error(error, WORK_DONE_WARNING) if error else Outcome(states.SUCCESS)
 

@@ -354,7 +354,10 @@ class CapturingRequest(Request):  # type: ignore[misc]
             with attempt.observe():
                 yield
         finally:
-            self.end(Outcome(states.RETRY) if attempt.is_retried else outcome)
+            if attempt.is_retried:
+                error = outcome.failure.message if outcome.failure else ""
+                outcome = Outcome(states.RETRY, retry_at=attempt.retry_at, retry_error=error)
+            self.end(outcome)
             self.record(is_queued=not self.acknowledged)
 
     def acknowledge(self) -> None:
@@ -408,6 +411,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
         self.is_recorded = True
         with _log_errors():
             self.count(outcome)
+            self.report_retry(outcome)
             if outcome.failure and capture.get_excluded_errors(self.recovery).intersection(outcome.error_classes):
                 outcome = self.outcome = Outcome(states.IGNORED)
             is_discarded = outcome.state == states.REVOKED and self.delivery is None and self.time_start is None
@@ -443,6 +447,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
             if outcome.state == states.SUCCESS and self.follows_delivery:
                 capture.add_success(str(self.id))
         self.end_delivery(outcome.state)
+
+    def report_retry(self, outcome: Outcome) -> None:
+        """Keep a recovery from looking lost while its retry waits."""
+        if self.recovery and outcome.retry_at:
+            self.consumer.capture.add_retry(
+                task_name=self.type, token=self.recovery.token, due_at=outcome.retry_at, error=outcome.retry_error
+            )
 
     def count(self, outcome: Outcome) -> None:
         counter = self.consumer.capture.counter

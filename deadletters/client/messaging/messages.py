@@ -73,11 +73,17 @@ def extend_time_limit(sent: Any, own: float | None) -> float | None:
     return own if own and own > sent else sent * TIME_LIMIT_FACTOR
 
 
-def _is_past(eta: Any) -> bool:
+def parse_eta(eta: Any) -> datetime | None:
+    """Return the time in a message's `eta`, or None if it has none. A time without a zone is UTC."""
     with suppress(TypeError, ValueError):
         time = datetime.fromisoformat(eta)
-        return time.year >= 1970 and time.replace(tzinfo=time.tzinfo or UTC) <= datetime.now(UTC)
-    return False
+        return time.replace(tzinfo=time.tzinfo or UTC)
+    return None
+
+
+def _is_past(eta: Any) -> bool:
+    time = parse_eta(eta)
+    return time is not None and time.year >= 1970 and time <= datetime.now(UTC)
 
 
 class Recovery(NamedTuple):

@@ -98,7 +98,7 @@ class RemoteDashboard:
 
     def _correct_time(self, record: Record) -> Record:
         """Use the dashboard's clock, because it compares the times of failures and successes on different hosts."""
-        for name in record.keys() & {"failed_at", "succeeded_at"} if self.clock_offset else ():
+        for name in record.keys() & {"failed_at", "succeeded_at", "due_at"} if self.clock_offset else ():
             with suppress(TypeError, ValueError, OverflowError):
                 record[name] = (datetime.fromisoformat(record[name]) + self.clock_offset).isoformat()
         return record
@@ -138,8 +138,8 @@ class RemoteDashboard:
         by_id = {result.get("record_id"): result for result in results}
         for record in batch:
             result = by_id.get(record["record_id"], {})
-            # A dashboard that refuses the end of a running task is too old to have kept that task.
-            if result.get("outcome") == "stored" or (result and record.get("kind") == "ended"):
+            # A dashboard that refuses a retry or the end of a running task is too old to have a use for it.
+            if result.get("outcome") == "stored" or (result and record.get("kind") in ("ended", "retry")):
                 self.spool.remove([record])
             else:
                 self._set_aside(record, str(result.get("detail") or "It gave no reason."))

@@ -279,6 +279,13 @@ class Capture:
         self.spool.add({"kind": "receipt", "token": token, "type": task_name, "succeeded_at": now})
         self.wakeup.set()
 
+    def add_retry(self, *, task_name: str, token: str, due_at: datetime, error: str) -> None:
+        """Record that a recovered task has published its retry."""
+        self.spool.add(
+            {"kind": "retry", "token": token, "type": task_name, "due_at": due_at.isoformat(), "error": error}
+        )
+        self.wakeup.set()
+
     def add_refusal(self, *, task_name: str, token: str, code: str, text: str) -> None:
         """Record that a recovered task was discarded before it ran. `text` tells an operator what to do."""
         self.spool.add({"kind": "refusal", "token": token, "type": task_name, "code": code, "text": text})

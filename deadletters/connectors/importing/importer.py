@@ -19,7 +19,7 @@ from deadletters.connectors.base import Batch, Connector, ConnectorError, Receip
 from deadletters.connectors.importing import deaths
 from deadletters.connectors.importing.salvage import store_or_salvage
 from deadletters.connectors.importing.storage import ImportOutcome, lock_imports, save_successes, warn_of_successes
-from deadletters.connectors.receipts import find_tokens, store_receipts, store_refusals
+from deadletters.connectors.receipts import find_tokens, store_receipts, store_refusals, store_retries
 from deadletters.models import ConnectorState, DeadLetter
 from queues.logs import get_logger
 from queues.masking.text import mask_and_truncate
@@ -191,17 +191,18 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     """Store a batch in the caller's transaction, and count its messages by outcome."""
     receipts = [each if isinstance(each, Receipt) else Receipt(token=each) for each in batch.receipts]
     has_deliveries = batch.endings or any(message.is_death for message in batch.messages)
-    if batch.successes or (batch.messages and (receipts or batch.refusals or has_deliveries)):
+    if batch.successes or (batch.messages and (receipts or batch.refusals or batch.retries or has_deliveries)):
         lock_imports(connector, batch.messages)
     succeeded_ids = save_successes(connector, batch.successes)
     messages, letter_ids = deaths.update_deliveries(connector.name, batch)
-    if batch.refusals or (batch.messages and receipts):
+    if batch.refusals or batch.retries or (batch.messages and receipts):
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
         tokens = find_tokens(
             [
                 *(each.token for each in batch.messages),
                 *(each.token for each in receipts),
                 *(each.token for each in batch.refusals),
+                *(each.token for each in batch.retries),
             ],
             connector,
         )
@@ -209,6 +210,7 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     stored = store_or_salvage(connector, messages)
     store_receipts(connector, receipts)
     store_refusals(connector, batch.refusals)
+    store_retries(connector, batch.retries)
     letter_ids += warn_of_successes(connector, succeeded_ids)
     letter_ids += [message.dead_letter_id for message in stored if message.outcome is ImportOutcome.REOPENED]
     deaths.settle_letters(connector.name, letter_ids)

@@ -20,7 +20,7 @@ from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKER_DIED_WARNING
 from deadletters.common.text import excerpt
-from deadletters.connectors.base import Batch, Ending, ImportedMessage, Receipt, Refusal, Success
+from deadletters.connectors.base import Batch, Ending, ImportedMessage, Receipt, Refusal, Retry, Success
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues.core.json_text import dump_json
 from queues.core.outcomes import FailureReason
@@ -50,7 +50,7 @@ _TYPE_NAMES = {str: "a string", dict: "an object", list: "an array", int: "an in
 _REASONS = frozenset(FailureReason)
 
 
-ParsedRecord = ImportedMessage | Receipt | Refusal | Success | Ending
+ParsedRecord = ImportedMessage | Receipt | Refusal | Retry | Success | Ending
 
 
 class RunningTask(NamedTuple):
@@ -74,6 +74,7 @@ def build_batch(records: Sequence[ParsedRecord], **options: Any) -> Batch:
     return Batch(
         messages=[record for record in records if isinstance(record, ImportedMessage)],
         receipts=[record for record in records if isinstance(record, Receipt)],
+        retries=[record for record in records if isinstance(record, Retry)],
         refusals=[record for record in records if isinstance(record, Refusal)],
         successes=[record for record in records if isinstance(record, Success)],
         endings=[record for record in records if isinstance(record, Ending)],
@@ -98,6 +99,10 @@ def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
                 type=values.get("type", ""),
                 succeeded_at=_read_utc_time(values, "succeeded_at"),
             )
+        case "retry":
+            values = read_fields(record, dict.fromkeys(Retry._fields, str), required=("token", "due_at"))
+            values["due_at"] = _read_utc_time(values, "due_at")
+            return Retry(**values)
         case "refusal":
             return Refusal(**read_fields(record, dict.fromkeys(Refusal._fields, str), required=Refusal._fields))
         case "success":

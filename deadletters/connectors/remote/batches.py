@@ -7,7 +7,7 @@ from typing import Any
 
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
-from deadletters.connectors.base import ImportedMessage, Receipt, Refusal
+from deadletters.connectors.base import ImportedMessage, Receipt, Refusal, Retry
 from deadletters.connectors.celery.running import save_running
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
@@ -100,7 +100,7 @@ def _commit_records(source: str, records: list[ParsedRecord]) -> None:
             raise SourceBusy
         store_records(connector, batch)
         claims.end_overtaken(
-            source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt | Refusal)]
+            source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt | Refusal | Retry)]
         )
 
 

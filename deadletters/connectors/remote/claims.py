@@ -193,6 +193,7 @@ def withdraw_unclaimed(source: str | None = None, *, reason: str) -> None:
 def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str, Any]]:
     """Return the recoveries that no worker holds, as rows of `source`, `queue`, `count` and `oldest_at`."""
     rows = _get_rows(source).filter(Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
+    rows = rows.filter(created_at__lte=Now())  # The others wait for their ETA, not for a worker.
     groups = rows.values("source", queue=KT("event_data__destination")).order_by("source", "queue")
     counts: QuerySet[OutboxMessage, dict[str, Any]] = groups.annotate(count=Count("*"), oldest_at=Min("created_at"))
     return counts

@@ -66,6 +66,7 @@ def recover(
     reason: str = "",
     row_version: int | None = None,
     destination: str = "",
+    ignore_eta: bool = False,
     acknowledge_warnings: bool = False,
     by_position: bool = False,
 ) -> RecoverResponse:
@@ -77,6 +78,7 @@ def recover(
         reason: An optional comment for the audit log.
         row_version: The version of the letter that the user saw.
         destination: First choose this queue. See `choose_destination`.
+        ignore_eta: Send a task now that is scheduled for later, even if its recovery is already waiting for that time.
         acknowledge_warnings: The user has read the letter's warnings. Without it, a letter that has any is not sent.
         by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
 
@@ -105,7 +107,11 @@ def recover(
     else:
         result = RecoverResult(blocking_status or transitions.recover(letter.pk, actor.name) or "")
     after = {"outcome": str(result), **({"warnings": len(warnings)} if warnings else {})}
-    if by_position and result is RecoverResult.SENT:
+    is_queued = result is RecoverResult.SENT or (result is RecoverResult.RECOVERING and not destination)
+    if ignore_eta and is_queued and transitions.ignore_etas([letter.pk]):
+        result = RecoverResult.SENT
+        after |= {"outcome": str(result), "ignore_eta": True}
+    if by_position and not blocking_status and result is RecoverResult.SENT:
         letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(by_position=True)
         after["by_position"] = True
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)

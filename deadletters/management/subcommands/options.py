@@ -20,6 +20,7 @@ _PLAN_OPTIONS = (
     "deadline_seconds",
     "wait_seconds",
     "duplicates",
+    "ignore_eta",
     "include_held",
     "skip_warned",
     "accept_logged_errors",
@@ -131,6 +132,7 @@ def add_plan_options(parser: ArgumentParser) -> None:
         choices=Duplicates.values,
         help="send identical calls one at a time (default), concurrently, or only the newest and close the others",
     )
+    group.add_argument("--ignore-eta", action="store_true", default=None, help="send tasks now that are due later")
     group.add_argument("--include-held", action="store_true", default=None, help="also recover held letters")
     group.add_argument("--skip-warned", action="store_true", default=None, help="skip letters that have warnings")
     group.add_argument(
@@ -154,7 +156,8 @@ def add_plan_options(parser: ArgumentParser) -> None:
 
 
 def has_plan_options(options: Namespace) -> bool:
-    return any(getattr(options, name) is not None for name in _PLAN_OPTIONS)
+    """Return True if an option is set that only a run has."""
+    return any(getattr(options, name) is not None for name in _PLAN_OPTIONS if name != "ignore_eta")
 
 
 def get_plan(options: Namespace) -> Plan:

@@ -44,6 +44,7 @@ from deadletters.recovery import patching, services
 from deadletters.recovery.plan import Duplicates, Plan
 from deadletters.recovery.preview import build_preview, load_notes
 from deadletters.recovery.queries import runs
+from deadletters.recovery.queries.letter_waits import get_eta
 from queues.masking.text import mask_text
 
 NOT_ACKNOWLEDGED = "Nothing was sent. Pass --acknowledge-warnings to recover letters that have warnings."
@@ -102,13 +103,17 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
         user=context.user,
         reason=context.options.comment,
         destination=context.options.to or "",
+        ignore_eta=bool(context.options.ignore_eta),
         acknowledge_warnings=context.options.acknowledge_warnings,
     )
     if recovery.warnings:
         context.write_message("\n".join([*(f"Warning: {warning}" for warning in recovery.warnings), NOT_ACKNOWLEDGED]))
     if recovery.is_sent:
-        for notice in destinations.get_notices(DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)):
+        letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
+        for notice in destinations.get_notices(letter):
             context.write_message(f"Warning: {notice}")
+        if not context.options.ignore_eta and (eta := get_eta(letter)):
+            context.write_message(f"The task is sent at its ETA, {eta.isoformat()}. Pass --ignore-eta to send it now.")
     if recovery.is_sent and context.options.wait:
         return wait_for_letter(context, letter_id)
 

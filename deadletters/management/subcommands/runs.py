@@ -163,5 +163,7 @@ def _format_run(run: RecoveryRun, totals: Mapping[str, int], wait: Wait | None) 
     if wait:
         until = f" until {wait.until:%Y-%m-%d %H:%M:%S}" if wait.until else ""
         lines.append(f"  {mask_text(wait.describe())}, since {wait.since:%Y-%m-%d %H:%M:%S}{until} UTC")
+        if wait.due_at:
+            lines.append(f"  Next attempt: {wait.due_at:%Y-%m-%d %H:%M:%S} UTC")
         lines += [f"    {letter_id}" for letter_id in wait.letter_ids]
     return "\n".join(lines)

@@ -8,6 +8,8 @@ from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryPoli
 from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.policies.decisions import decide
 from deadletters.recovery import scheduler
+from deadletters.recovery.queries.runs import get_retry_errors
+from queues.db import fetch_value
 
 _SCHEDULED = (Decision.SCHEDULED, Decision.DUE)
 _BY_POLICY = (*_SCHEDULED, Decision.MANUAL, Decision.NO_RETRIES_LEFT, Decision.EXHAUSTED)
@@ -20,11 +22,13 @@ class LetterWait:
     Attributes:
         until: When the wait ends by itself, if that is known.
         policy: The letter's policy, if the wait follows from it.
+        error: The masked error after which a recovery is retrying.
     """
 
     decision: Decision
     until: datetime | None = None
     policy: RecoveryPolicy | None = None
+    error: str = ""
 
 
 def get_wait(letter: DeadLetter, *, now: datetime) -> LetterWait | None:
@@ -52,4 +56,12 @@ def get_wait(letter: DeadLetter, *, now: datetime) -> LetterWait | None:
         if suspended_until and suspended_until > letter.next_recovery_at:
             return LetterWait(decision=Decision.SUSPENDED, until=suspended_until, policy=policy)
     until = row.waits_until if row.waits_until and row.waits_until < UNTIL_UNMUTED else None
-    return LetterWait(decision=row.decision, until=until, policy=policy)
+    errors = get_retry_errors([letter.pk]) if row.decision is Decision.RETRYING else {}
+    return LetterWait(decision=row.decision, until=until, policy=policy, error=errors.get(letter.pk, ""))
+
+
+def get_eta(letter: DeadLetter) -> datetime | None:
+    """Return the future time for which the sender has scheduled a letter's task, and until which a recovery waits."""
+    sql = "SELECT deadletters_get_eta(metadata, origin, envelope, now()) FROM wh_dead_letters WHERE dead_letter_id = %s"
+    eta: datetime | None = fetch_value(sql, [letter.pk]) if letter.is_celery_task else None
+    return eta

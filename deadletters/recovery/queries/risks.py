@@ -18,7 +18,7 @@ from deadletters.connectors.celery.task_messages import MAX_LINKED_TASKS
 from deadletters.connectors.celery.task_queues import FAILED_ROUTE_SQL, load_routes
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.models import RecoveryRun, RecoveryStatus, SourceWorker
+from deadletters.models import ItemState, RecoveryItem, RecoveryRun, RecoveryStatus, SourceWorker
 from deadletters.operations.queries import pauses
 from deadletters.recovery.queries.preview import (
     DESTINATION_SQL,
@@ -102,6 +102,13 @@ def find_failing_now(errors: Sequence[ErrorCount], now: datetime) -> Affected:
     """Find letters whose fingerprint has occurred within `RECENT_FAILURE_AGE`."""
     rows = [row for row in errors if row.last_failed_at and row.last_failed_at > now - RECENT_FAILURE_AGE]
     return Affected(count=sum(row.count for row in rows), names=[row.fingerprint for row in rows[:MAX_NAMES]])
+
+
+def find_scheduled(run_id: UUID, now: datetime) -> Affected:
+    """Find tasks whose ETA is still in the future, in the whole run."""
+    return Affected(
+        count=RecoveryItem.objects.filter(run=run_id, state=ItemState.WAITING, delayed_until__gt=now).count()
+    )
 
 
 def find_expected(run_id: UUID) -> Affected:

@@ -12,6 +12,7 @@ from django.core.exceptions import ValidationError
 from django.db.models import Count, Exists, F, OuterRef, Q
 from django.utils import timezone, translation
 
+from deadletters.errors.error_lines import mask_error_line
 from deadletters.filters import Cursor, CursorPage, ItemCursor, ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, parse_scope
 from deadletters.groups.queries import lookup
@@ -25,7 +26,9 @@ from deadletters.models import (
     RecoveryRun,
 )
 from deadletters.models.run_reasons import ItemReason, format_reason
+from deadletters.payloads import secrets
 from deadletters.recovery.plan import Plan
+from queues.db import fetch_all
 
 COUNT_CAP = 10_000
 MAX_REASONS = 50
@@ -199,6 +202,16 @@ def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = Fals
         return CursorPage(rows=items)
     last = items[filters.size - 1]
     return CursorPage(rows=items[: filters.size], next=ItemCursor(position=last.position, rank=ranks[last.state]))
+
+
+def get_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
+    """Return the masked error line of each of these recovering letters that is retrying after an error."""
+    if not letter_ids:
+        return {}
+    sql = "SELECT id, p.error FROM unnest(%s::uuid[]) AS id, deadletters_get_progress(id, now()) p WHERE p.error <> ''"
+    errors = dict(fetch_all(sql, [list(letter_ids)]))
+    secrets_by_id = secrets.load_letter_secrets(errors, secrets.PAGE_SECONDS)
+    return {letter_id: mask_error_line(secrets_by_id[letter_id].hide(error)) for letter_id, error in errors.items()}
 
 
 def count_waiting(run_id: UUID) -> int:

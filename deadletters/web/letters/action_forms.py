@@ -123,6 +123,7 @@ class RecoverForm(SendingForm):
 
     action = ACTIONS["recover"]
 
+    ignore_eta = forms.BooleanField(required=False)
     by_position = forms.BooleanField(required=False)
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:

@@ -67,6 +67,7 @@ def recover(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
         response = services.recover(
             dead_letter_id=letter.pk,
             user=request.user,
+            ignore_eta=form.cleaned_data["ignore_eta"],
             acknowledge_warnings=has_seen_page,
             by_position=form.cleaned_data["by_position"],
         )

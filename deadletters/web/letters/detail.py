@@ -32,7 +32,7 @@ from deadletters.letters.services.edit import get_edit_restriction
 from deadletters.letters.tasks import describe_task
 from deadletters.models import DeadLetter, Occurrence
 from deadletters.payloads.letters import MaskedLetter, mask_letter
-from deadletters.recovery.queries.letter_waits import get_wait
+from deadletters.recovery.queries.letter_waits import LetterWait, get_eta, get_wait
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.http import wants_fragment
@@ -75,7 +75,9 @@ def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
     letter = get_letter_or_404(dead_letter_id)
-    if request.GET.get("seen") == _get_poll_token(letter, timeline.for_letter(letter)):
+    if request.GET.get("seen") == _get_poll_token(
+        letter, timeline.for_letter(letter), get_wait(letter, now=timezone.now())
+    ):
         return HttpResponse(status=204)
     return render_letter(request, letter)
 
@@ -172,6 +174,7 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
     now = timezone.now()
     records = queries.get_records(letter)
     history = timeline.for_letter(letter, before)
+    wait = get_wait(letter, now=now)
     contents = mask_letter(letter)
     is_decoded = letter.origin is not None and contents.payload.is_decoded
     headline = mask_error_line(letter.error_text or "")
@@ -186,14 +189,15 @@ def _get_context(request: HttpRequest, letter: DeadLetter, before: datetime | No
         "contents": contents,
         "task": describe_task(letter.message_type, contents),
         "builds": list(dict.fromkeys(filter(None, [letter.generation, *builds]))),
-        "wait": get_wait(letter, now=now),
+        "wait": wait,
+        "eta": get_eta(letter) if is_recoverable(letter) else None,
         "stream": streams.get_stream_context(letter),
         "stream_name": queries.get_stream_name(letter),
         "group_others": counts.count_similar_letters(letter),
         "similar": related.get_similar(letter, next(iter(records.subjects), None)),
         "timeline": history,
         "is_older_page": before is not None,
-        "poll_token": _get_poll_token(letter, history),
+        "poll_token": _get_poll_token(letter, history, wait),
         "list_query": get_list_query(request),
         "commands": cli_hints.for_letter(request, letter),
         "replay": cli_hints.for_replay(letter, contents),
@@ -226,9 +230,10 @@ def _get_triage_forms(request: HttpRequest, letter: DeadLetter, now: datetime) -
     return forms
 
 
-def _get_poll_token(letter: DeadLetter, history: timeline.Timeline) -> str:
+def _get_poll_token(letter: DeadLetter, history: timeline.Timeline, wait: LetterWait | None) -> str:
     newest = history.events[0].at.timestamp() if history.events else 0
-    return f"{letter.row_version}-{newest}"
+    due_at = wait.until.timestamp() if wait and wait.until else 0
+    return f"{letter.row_version}-{newest}-{wait and wait.decision}-{due_at}"
 
 
 def _get_list_filter(request: HttpRequest) -> LetterFilter | None:

@@ -50,6 +50,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         required=False,
         widget=forms.RadioSelect,
     )
+    ignore_eta = forms.BooleanField(label=_("Send scheduled tasks now"), required=False)
     include_held = forms.BooleanField(label=_("Include held letters"), required=False)
     skip_warned = forms.BooleanField(label=_("Skip letters that have warnings"), required=False)
     accept_logged_errors = forms.BooleanField(
@@ -166,7 +167,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
         preset = (PRESETS | {"wait": Plan.for_waiting()})[self.cleaned_data["preset"] or "standard"]
         choices = {
             name: self.cleaned_data[name]
-            for name in ("include_held", "skip_warned", "accept_logged_errors", "by_position")
+            for name in ("ignore_eta", "include_held", "skip_warned", "accept_logged_errors", "by_position")
         }
         return replace(preset, **choices, **overrides)
 

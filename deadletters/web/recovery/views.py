@@ -274,7 +274,10 @@ def _get_status(run: RecoveryRun) -> dict[str, Any]:
         and all(build.name != run.generation for build in heartbeat.get_live_builds())
     )
     wait = get_wait(run)
-    wait_state = wait and (wait.kind, *(int(at.timestamp()) for at in (wait.until, wait.next_send_at) if at))
+    wait_state = wait and (
+        wait.kind,
+        *(int(at.timestamp()) for at in (wait.until, wait.next_send_at, wait.due_at) if at),
+    )
     version = ".".join(map(str, (run.state, run.row_version, is_build_missing, *counts.values(), *(wait_state or ()))))
     return {
         "plan": plan,
@@ -303,7 +306,11 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
     if filters.state or not run.awaits_start:
         items = runs.list_items(run.pk, filters, failures_first=True)
         letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
-        context["items"] = [(item, letters.get(item.dead_letter_id)) for item in items.rows]
+        retrying = [item.dead_letter_id for item in items.rows if item.is_retrying and not item.ended_at]
+        errors = runs.get_retry_errors(retrying)
+        context["items"] = [
+            (item, letters.get(item.dead_letter_id), errors.get(item.dead_letter_id)) for item in items.rows
+        ]
         context["next_cursor"] = items.next
     if progress.failed:
         context["errors"] = runs.count_errors(run.pk)

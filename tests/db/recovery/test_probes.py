@@ -544,13 +544,17 @@ def test_run_finishes_if_the_letter_that_blocks_a_stream_has_left_it(handlers, l
 
 
 @pytest.mark.sweep
-def test_delayed_probe_delays_the_next_for_ten_minutes_at_most(orders, start_waiting):
+def test_delayed_probe_is_replaced_only_ten_minutes_after_it_is_due(orders, start_waiting):
     dead_letter_messages(3)
     run = start_waiting()
     orders.error = lambda _message: Delay(timedelta(hours=6))
     skip_to_next_probe(run)
     orders.fix()
     pass_time(probes.MAX_INTERVAL)
+    settle()
+    assert item_counts(run.pk) == {"waiting": 2, "sent": 1}
+
+    pass_time(timedelta(hours=6))
     settle()
     assert item_counts(run.pk) == {"recovered": 2, "sent": 1}
 

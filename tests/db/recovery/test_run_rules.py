@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from deadletters.audit.log import Actor
 from deadletters.filters.selection import Letters
-from deadletters.models import RecoveryItem, RunKind, RunState
+from deadletters.models import RunKind, RunState
 from deadletters.recovery import services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -49,7 +49,7 @@ def test_canary_is_judged_after_all_outcomes(handlers, operator):
     assert item_counts(run_id) == {"failed_again": 1, "recovered": 9}
 
 
-def test_delayed_canary_is_replaced(handlers, operator):
+def test_delayed_canary_keeps_its_place(handlers, operator, sql):
     outcomes = [ValueError("no")] * 10 + [Delay(timedelta(hours=5))]
 
     @handles("test.N", max_attempts=1)
@@ -64,8 +64,8 @@ def test_delayed_canary_is_replaced(handlers, operator):
 
     dispatch_runs(AMPLE_SECONDS)
 
-    assert item_counts(run_id) == {"recovered": 1, "sent": 2, "waiting": 7}
-    assert RecoveryItem.objects.filter(run=run_id, is_canary=True).count() == 3
+    assert item_counts(run_id) == {"recovered": 1, "sent": 1, "waiting": 8}
+    sql("UPDATE wh_inbox SET scheduled_for = now()")
     drain_inbox()
     dispatch_runs(AMPLE_SECONDS)
     assert item_counts(run_id) == {"recovered": 2, "sent": 8}

@@ -136,7 +136,7 @@ def test_delay_extends_the_item_deadline(handlers, operator):
     def handle(message):
         if not fixed:
             raise ValueError("no")
-        if message.payload >= 8:
+        if message.payload < 2:
             raise Delay(timedelta(hours=5))
 
     dead_letter_messages(10)
@@ -149,7 +149,6 @@ def test_delay_extends_the_item_deadline(handlers, operator):
     assert item_counts(run_id) == {"recovered": 8, "sent": 2}
     delayed = RecoveryItem.objects.filter(run=run_id, state="sent")
     assert {item.deadline_at - item.delayed_until for item in delayed} == {timedelta(seconds=3600)}
-    assert delayed.filter(is_canary=True).count() == 2
     assert runs.get_run(run_id).state == RunState.RUNNING
 
 

@@ -328,6 +328,12 @@ def crash_until_fixed(self, *, kills_worker=True, retries=0):
 
 
 @task(bind=True)
+def retry_tomorrow(self):
+    fail_until_fixed()
+    raise self.retry(countdown=24 * 3600, exc=OSError("The mail server is busy"))
+
+
+@task(bind=True)
 def retry_too_late(self):
     if not is_fixed():
         raise self.retry(countdown=0, expires=-1, expiration=None)
