@@ -8,14 +8,17 @@ from uuid import UUID
 
 from django.db import transaction
 
+from deadletters.common.failures.failure import DEFAULT_LIMITS
+from deadletters.common.text import excerpt
 from deadletters.common.tokens import parse_token
-from deadletters.connectors.base import Connector, Receipt, SourceKind
+from deadletters.connectors.base import Connector, Receipt, Retry, SourceKind
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import wakeups
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues.core.sources import OUTBOX
 from queues.db import as_dict, fetch_all, fetch_value, uuid_array
 from queues.logs import get_logger
+from queues.masking.text import mask_tokens
 
 log = get_logger(__name__)
 
@@ -111,6 +114,24 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
         log.warning("receipts_ignored", connector=connector.name, count=ignored)
     if times:
         _confirm(times)
+
+
+def store_retries(connector: Connector, retries: Sequence[Retry]) -> None:
+    """Postpone the deadlines of recoveries that are retrying. Invalid tokens are ignored. See `sql/progress.sql`."""
+    if not (tokens := find_tokens((retry.token for retry in retries), connector)):
+        return
+    with_receipts = {name for name, each in get_connectors().items() if each.sends_receipts}
+    rows = [
+        {
+            "token_id": token.id,
+            "due_at": retry.due_at.astimezone(UTC).isoformat(),
+            "error": excerpt(mask_tokens(retry.error), DEFAULT_LIMITS.message),
+            "awaits_receipt": token.is_remote or token.source in with_receipts,
+        }
+        for retry in retries
+        if (token := tokens.get(parse_token(retry.token)))
+    ]
+    fetch_value("SELECT deadletters_record_retries(%s)", [json.dumps(rows)])
 
 
 @transaction.atomic(savepoint=False)

@@ -552,6 +552,8 @@ class RecoveryToken(models.Model):
         by_name: An operator has confirmed the stored parameter names, so the worker may move arguments.
         by_position: The message is sent without its parameter names, because an operator has overridden a refusal.
         sent_at: When the other system accepted the message, or it became unknown whether it has the message.
+        due_at: The ETA until which the message stays in the outbox, and later the time of its consumer's next attempt.
+        retry_error: The error after which the consumer retries, or None if it has reported no retry. Not masked.
         failed_at: When the message last failed, by the source's clock if possible.
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
         other_letter_id: The first other letter whose message failed with this token.
@@ -581,6 +583,8 @@ class RecoveryToken(models.Model):
     failed_at = models.DateTimeField(null=True)
     copy_failed_at = models.DateTimeField(null=True)
     other_letter_id = models.UUIDField(null=True)
+    due_at = models.DateTimeField(null=True)
+    retry_error = models.TextField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
     refusal_code = models.TextField(null=True)

@@ -67,6 +67,7 @@ def recover(
     reason: str = "",
     row_version: int | None = None,
     destination: str = "",
+    ignore_eta: bool = False,
     acknowledge_warnings: bool = False,
     by_name: bool = False,
     by_position: bool = False,
@@ -79,6 +80,7 @@ def recover(
         reason: An optional comment for the audit log.
         row_version: The version of the letter that the user saw.
         destination: First choose this queue. See `choose_destination`.
+        ignore_eta: Send a task now that is scheduled for later, even if its recovery is already waiting for that time.
         acknowledge_warnings: The user has read the letter's warnings. Without it, a letter that has any is not sent.
         by_name: Let the worker move arguments, so that they keep their stored names.
         by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
@@ -112,6 +114,10 @@ def recover(
         choice = {"by_name" if by_name else "by_position": True}
         letter.tokens.filter(pk__in=letter.tokens.order_by("-pk")[:1]).update(**choice)
         after.update(choice)
+    is_queued = result is RecoverResult.SENT or (result is RecoverResult.RECOVERING and not destination)
+    if ignore_eta and is_queued and transitions.ignore_etas([letter.pk]):
+        result = RecoverResult.SENT
+        after |= {"outcome": str(result), "ignore_eta": True}
     log.record(actor=actor, action="recover", dead_letter_id=letter.pk, after=after, reason=reason)
     if result is RecoverResult.HAS_WARNINGS:
         return RecoverResponse(result=result, warnings=warnings)

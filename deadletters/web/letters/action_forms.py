@@ -124,6 +124,7 @@ class RecoverForm(SendingForm):
     action = ACTIONS["recover"]
 
     by_name = forms.BooleanField(required=False)
+    ignore_eta = forms.BooleanField(required=False)
     by_position = forms.BooleanField(required=False)
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:

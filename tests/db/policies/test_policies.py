@@ -43,7 +43,7 @@ def decide_letter(*, reschedule=False, **fields):
         ({"source_table": "elsewhere"}, "unsupported", None),
         ({"origin": {"label": "Memory"}, "destination": None}, "unsupported", None),
         ({"status": RecoveryStatus.HELD}, "inspect", None),
-        ({"status": RecoveryStatus.RECOVERING}, "queued", None),
+        ({"status": RecoveryStatus.RECOVERING}, "sent", None),
         ({"status": RecoveryStatus.PERMANENTLY_FAILED}, "given_up", None),
         ({"operator_disposition": Disposition.RETRY_NOW, "muted_until": LATER}, "requested", EARLIER),
         ({"operator_disposition": Disposition.RETRY_NOW, "cause": "terminal"}, "requested", EARLIER),
