@@ -24,6 +24,7 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, UnreadableBody
 from deadletters.core.requests import FORM_TYPES, check_body
 from deadletters.core.rights import explain_refusal, get_allowed_sources
+from deadletters.letters.services import ChangeSet
 from queues.admin import base as queues_admin
 
 
@@ -141,7 +142,7 @@ class TriageAdmin(ReadOnlyAdmin):
             heading: self.mask_text_fields(fields) for heading, fields in self.readonly_fieldsets.items()
         }
 
-    def call_service(self, obj: Any, **kwargs: Any) -> None:
+    def call_service(self, obj: Any, **kwargs: Any) -> ChangeSet:
         """Call the model's triage service. `kwargs` are `user`, `changes`, `reason` and `row_version`."""
         raise NotImplementedError
 
@@ -170,13 +171,16 @@ class TriageAdmin(ReadOnlyAdmin):
         return form_class
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: Any) -> None:
-        self.call_service(
+        changes = self.call_service(
             obj,
             user=request.user,
             changes={name: form.cleaned_data[name] for name in form.changed_data if name in self.triage_fields},
             reason=form.cleaned_data["reason"],
             row_version=form.cleaned_data["row_version"],
         )
+        if cancellation := changes.cancellation:
+            level = messages.WARNING if cancellation.too_late else messages.INFO
+            self.message_user(request, cancellation.describe(), level)
 
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         try:

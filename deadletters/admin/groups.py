@@ -19,6 +19,7 @@ from deadletters.groups.queries import counts
 from deadletters.groups.services import change_group
 from deadletters.letters.descriptions import described
 from deadletters.letters.forms import SETTABLE_STATES, GroupTriageForm
+from deadletters.letters.services import ChangeSet
 from deadletters.models import (
     FailureGroup,
     GroupFingerprint,
@@ -73,8 +74,8 @@ class FailureGroupAdmin(TriageAdmin):
     def get_sources(self, obj: FailureGroup) -> list[str] | None:
         return counts.count_by_group([obj.pk])[obj.pk].sources
 
-    def call_service(self, obj: FailureGroup, **kwargs: Any) -> None:
-        change_group(group_id=obj.pk, **kwargs)
+    def call_service(self, obj: FailureGroup, **kwargs: Any) -> ChangeSet:
+        return change_group(group_id=obj.pk, **kwargs)
 
     @admin.display(description="sample letter")
     def sample(self, group: FailureGroup) -> str:

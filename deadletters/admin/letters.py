@@ -24,7 +24,7 @@ from deadletters.filters import reason_name
 from deadletters.letters.actions import TRIAGE_ACTIONS
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.rows import load_error_lines
-from deadletters.letters.services import change_letter
+from deadletters.letters.services import ChangeSet, change_letter
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.models.letters import EARLIEST_TIME
 from deadletters.subjects.queries import count_by_subject
@@ -120,8 +120,8 @@ class DeadLetterAdmin(TriageAdmin):
         form_class.base_fields["action"] = field
         return form_class
 
-    def call_service(self, obj: DeadLetter, **kwargs: Any) -> None:
-        change_letter(dead_letter_id=obj.pk, action=kwargs["changes"].pop("action", ""), **kwargs)
+    def call_service(self, obj: DeadLetter, **kwargs: Any) -> ChangeSet:
+        return change_letter(dead_letter_id=obj.pk, action=kwargs["changes"].pop("action", ""), **kwargs)
 
     @admin.display(description="retried on builds")
     def retried_builds(self, letter: DeadLetter) -> str:

@@ -68,6 +68,15 @@ RUN_PREVIEW = Shape(
     scan_limit=Integer(null=True, help_text="Set if only this many letters were checked."),
 )
 OUTCOME = Shape("Outcome", dead_letter_id=Id(), outcome=Text())
+CANCELLATION = Shape(
+    "Cancellation",
+    withdrawn=Integer(lambda result: len(result.withdrawn), help_text="Recoveries that were taken from their queues."),
+    too_late=Integer(lambda result: len(result.too_late), help_text="Cancelled recoveries that may still run."),
+    has_more=Boolean(help_text="More recoveries remain. Stop a run again; a group's hold continues by itself."),
+)
+TRIAGE_OUTCOME = Shape("TriageOutcome", **OUTCOME.fields, **CANCELLATION.fields)
+TRIAGED_GROUP = Shape("TriagedGroup", **export_records.GROUP.fields, **CANCELLATION.fields)
+STOPPED_RUN = Shape("StoppedRun", **export_records.RUN_STATUS.fields, **CANCELLATION.fields)
 REPORT_OUTCOME = Shape(
     "ReportOutcome", dead_letter_id=Id(), outcome=Choice({each.value: each for each in ImportOutcome})
 )

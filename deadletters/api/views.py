@@ -105,7 +105,7 @@ class LetterDetail(Endpoint):
         triage = shapes.get_triage_shape().serialize(letter, group_id=group and group.pk)
         return serialize_detail(letter) | triage | shapes.LETTER_RISKS.serialize(letter, **detail.get_notices(letter))
 
-    @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.OUTCOME)
+    @Operation(id="triage_letter", body=bodies.LetterChanges, response=shapes.TRIAGE_OUTCOME)
     def patch(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
         """Apply an action to a letter, or change its fields. The disposition `none` releases or reopens it.
 
@@ -121,7 +121,8 @@ class LetterDetail(Endpoint):
             reason=reason,
             row_version=version,
         )
-        return shapes.OUTCOME.serialize(dead_letter_id=dead_letter_id, outcome="changed" if changes else "unchanged")
+        outcome = "changed" if changes else "unchanged"
+        return shapes.TRIAGE_OUTCOME.serialize(changes.cancellation, dead_letter_id=dead_letter_id, outcome=outcome)
 
 
 class LetterRecover(Endpoint):
@@ -168,12 +169,12 @@ class GroupDetail(Endpoint):
         """Read a group, or the group that it was merged into."""
         return _serialize_group(group_id)
 
-    @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=GROUP)
+    @Operation(id="triage_group", permissions=CAN_TRIAGE, body=bodies.GroupChanges, response=shapes.TRIAGED_GROUP)
     def patch(self, request: Request, group_id: UUID, data: JSON) -> JSON:
         """Assign, mute, hold or resolve a group. The state `fixed` also needs `deadletters.recover`."""
         reason, version = data.pop("reason", ""), data.pop("row_version", None)
-        change_group(group_id=group_id, user=request.user, changes=data, reason=reason, row_version=version)
-        return _serialize_group(group_id)
+        changes = change_group(group_id=group_id, user=request.user, changes=data, reason=reason, row_version=version)
+        return _serialize_group(group_id) | shapes.CANCELLATION.serialize(changes.cancellation)
 
 
 class GroupNotes(Endpoint):
@@ -292,11 +293,11 @@ class RunEndWait(Endpoint):
 
 
 class RunStop(Endpoint):
-    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=RUN_STATUS)
+    @Operation(id="stop_run", permissions=CAN_RECOVER, body=bodies.CommentBody, response=shapes.STOPPED_RUN)
     def post(self, request: Request, run_id: UUID, data: JSON) -> JSON:
-        """Stop a run, or discard one that has not started. Unsent letters are skipped."""
-        run_services.stop(user=request.user, run_id=run_id, **data)
-        return _serialize_run(run_id)
+        """Stop or discard a run, and withdraw its queued recoveries. The latter also works after the run has ended."""
+        cancellation = run_services.stop(user=request.user, run_id=run_id, **data)
+        return _serialize_run(run_id) | shapes.CANCELLATION.serialize(cancellation)
 
 
 class AuditList(Endpoint):

@@ -4,7 +4,7 @@ Other programs can write to the audit table, so nothing here assumes a known act
 """
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -28,6 +28,9 @@ ACTIONS = {
     "recover": (gettext_lazy("Recover"), gettext_lazy("Sent the message back to its queue")),
     "triage": (gettext_lazy("Triage"), gettext_lazy("Changed triage fields")),
     "bulk_triage": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(action)s” to %(scope)s")),
+    "cancel_recoveries": (gettext_lazy("Cancel recoveries"), gettext_lazy("Cancelled the recoveries of a selection")),
+    "hold_restored": (gettext_lazy("Hold after restore"), gettext_lazy("Held the letter after a database restore")),
+    "release_restored": (gettext_lazy("Release after restore"), gettext_lazy("Ended the hold of a database restore")),
     "close_duplicate": (
         gettext_lazy("Close duplicate"),
         gettext_lazy("Closed the letter, because the same call succeeded in letter %(duplicate_of)s"),
@@ -146,6 +149,8 @@ ACTIONS = {
 }
 """`(label, summary)` by action code. A summary's placeholders are filled from the entry's `after` or `before`."""
 
+_CANCELLATION = ("withdrawn", "too_late", "has_more")
+_WITH_COUNTS = ("bulk_triage", "run_start", "run_end_wait", "run_stop", "download_payload", "retire_subscription")
 _FIELD_LABELS = {
     "operator_disposition": gettext_lazy("decision"),
     "fixed_in_generation": gettext_lazy("fixed in build"),
@@ -176,7 +181,7 @@ def get_action_label(code: str) -> str:
     return str(ACTIONS[code][0]) if code in ACTIONS else get_title(code)
 
 
-def get_changes(action: OperatorAction) -> list[FieldChange]:
+def get_changes(action: OperatorAction, exclude: Collection[str] = ()) -> list[FieldChange]:
     """Return the masked values that an entry recorded, field by field."""
     if action.action == "note":  # Notes are shown on their letter or group.
         return []
@@ -188,6 +193,7 @@ def get_changes(action: OperatorAction) -> list[FieldChange]:
             after=_format_value(name, after[name]) if name in after else None,
         )
         for name in {**before, **after}
+        if name not in exclude
     ]
 
 
@@ -197,8 +203,9 @@ def describe(action: OperatorAction) -> str:
     if code not in ACTIONS or (code in ("recover", "export") and not after):
         return get_action_label(code)
     if code == "triage" and after:
-        changes = (f"{change.label}: {change.before or '–'} → {change.after}" for change in get_changes(action))
-        return _("Changed %(changes)s") % {"changes": ", ".join(changes)}
+        changes = [f"{each.label}: {each.before or '–'} → {each.after}" for each in get_changes(action, _CANCELLATION)]
+        summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the decision")
+        return ", ".join([summary, *_format_counts(after)])
 
     values = defaultdict(str, {name: str(value) for name, value in (after or before).items() if value is not None})
     for name in ("outcome", "action", "kind"):
@@ -210,7 +217,7 @@ def describe(action: OperatorAction) -> str:
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
-    if code in ("bulk_triage", "run_start", "run_end_wait", "run_stop", "download_payload", "retire_subscription"):
+    if code in _WITH_COUNTS or "withdrawn" in after:
         return ", ".join([summary, *_format_counts(after)])
     return summary
 
@@ -246,6 +253,8 @@ def _format_counts(after: Mapping[str, Any]) -> list[str]:
         "to_skip": _("%(count)s to be skipped"),
         "canary": _("canary of %(count)s"),
         "not_sent": _("%(count)s not sent"),
+        "withdrawn": ngettext("%(count)s recovery withdrawn", "%(count)s recoveries withdrawn", counts["withdrawn"]),
+        "too_late": _("%(count)s too late to withdraw"),
         "bytes": ngettext("%(count)s byte", "%(count)s bytes", counts["bytes"]),
     }
     return [text % {"count": f"{counts[name]:,}"} for name, text in formats.items() if counts[name] > 0]

@@ -39,11 +39,6 @@ UNNAMED_NOTICE = gettext_noop(
     "The names of some arguments were not recorded when the task failed. These arguments are not masked by name, and "
     "no worker can check them. Make sure that the task still takes them in the same order."
 )
-WAITING_NOTICE = gettext_noop(
-    "Nobody consumes the queue “%(queue)s”. The recovery continues when a consumer starts, even if you hold or give up "
-    "the letter. If none starts, the recovery times out after an hour or, in a run, at the run's deadline. You can "
-    "then choose another destination. A message that has already reached the queue stays there."
-)
 
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
 _OBSOLETE_WARNING = re.compile('^Recovery sends this message to "|", but the configured destination is "')
@@ -148,8 +143,11 @@ def get_notices(letter: DeadLetter) -> list[str]:
     notices, is_recovering = [], letter.recovery_status == RecoveryStatus.RECOVERING
     try:
         if connector.find_unconsumed([letter.destination]):
-            advice = _("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination.")
-            notices.append(_(WAITING_NOTICE) if is_recovering else advice)
+            notices.append(
+                _("Nobody consumes the queue “%(queue)s”. Start a consumer. Hold withdraws a recovery that is unsent.")
+                if is_recovering
+                else _("Nobody consumes the queue “%(queue)s”. Start a consumer, or choose another destination.")
+            )
     except ConnectorError:
         notices.append(_("The consumers of the queue “%(queue)s” could not be checked."))
     notices = [notice % {"queue": mask_text(letter.destination)} for notice in notices]

@@ -4,15 +4,32 @@ Their locks last until the caller's transaction ends. They do not check permissi
 """
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple
 from uuid import UUID
+
+from django.db.models import Q
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
 from deadletters.core.wakeups import wake_dispatcher
 from deadletters.lifecycle import RECOVERING, Decision, Event
-from deadletters.models import ItemState, RecoveryItem, RunState
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RunState
 from deadletters.models.letters import DeadLetterQuerySet
-from queues.db import execute, fetch_value, uuid_array
+from queues.db import execute, fetch_all, fetch_value, uuid_array
+
+MAX_CANCELLED = 10_000
+"""The most recoveries that one call of `cancel_recoveries` examines."""
+CANCEL_BATCH_ROWS = 1_000
+"""Letters per statement."""
+
+_HOLDS_AFTER_RESTORE: dict[str | None, Decision] = {
+    Decision.INSPECT: Decision.INSPECT,
+    Decision.NO_OUTCOME: Decision.INSPECT,
+    Decision.REFUSED: Decision.REFUSED,
+    Decision.NEEDS_BUILD: Decision.REFUSED,
+}
+"""A letter has one reason, so `restored` would replace these. They become holds that only a person ends instead."""
 
 
 class RecoverResult(StrEnum):
@@ -32,11 +49,48 @@ class RecoverResult(StrEnum):
     LOCKED = "locked"  # Another transaction holds a lock that the recovery needs.
 
 
-class Cancellation(NamedTuple):
-    """The letters whose recoveries were withdrawn, and those whose messages may already have been sent."""
+@dataclass(frozen=True)
+class Cancellation:
+    """The letters whose recoveries were withdrawn, and those whose messages may already have been sent.
+
+    It is false if no letter was recovering. `has_more` means that more than `MAX_CANCELLED` were.
+    """
 
     withdrawn: frozenset[UUID] = frozenset()
     too_late: frozenset[UUID] = frozenset()
+    has_more: bool = False
+
+    def __bool__(self) -> bool:
+        return bool(self.withdrawn or self.too_late)
+
+    def __or__(self, other: "Cancellation") -> "Cancellation":
+        withdrawn = self.withdrawn | other.withdrawn
+        return Cancellation(withdrawn, (self.too_late | other.too_late) - withdrawn, self.has_more or other.has_more)
+
+    def for_letter(self, dead_letter_id: UUID) -> "Cancellation":
+        return Cancellation(self.withdrawn & {dead_letter_id}, self.too_late & {dead_letter_id})
+
+    def as_json(self) -> dict[str, int]:
+        """Return the counts for an audit entry or a command's output, or nothing if no letter was recovering."""
+        counts = {"withdrawn": len(self.withdrawn), "too_late": len(self.too_late)} if self else {}
+        return {**counts, "has_more": True} if self.has_more else counts
+
+    def describe(self) -> str:
+        """Return translated sentences with the counts, or "" if no letter was recovering."""
+        sentences = []
+        if count := len(self.withdrawn):
+            text = ngettext("Withdrew %(count)s recovery.", "Withdrew %(count)s recoveries.", count)
+            sentences.append(text % {"count": f"{count:,}"})
+        if count := len(self.too_late):
+            text = ngettext(
+                "Too late for %(count)s recovery, which may still run.",
+                "Too late for %(count)s recoveries, which may still run.",
+                count,
+            )
+            sentences.append(text % {"count": f"{count:,}"})
+        if self.has_more:
+            sentences.append(_("More recoveries remain, and have not been withdrawn yet."))
+        return " ".join(sentences)
 
 
 def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: Decision | None = None) -> list[UUID]:
@@ -45,13 +99,36 @@ def apply_event(dead_letter_ids: Iterable[UUID], event: Event, hold_reason: Deci
     return list(fetch_value("SELECT deadletters_apply_event(%s::uuid[], %s, clock_timestamp(), %s)", arguments))
 
 
-def cancel_recoveries(letters: DeadLetterQuerySet) -> Cancellation:
-    """Lock the recovering letters, and withdraw each recovery that is still in its queue. See `sql/withdraw.sql`."""
-    recovering = list(letters.filter(recovery_status=RECOVERING).locked().values_list("pk", flat=True))
-    if not recovering:
-        return Cancellation()
-    withdrawn = withdraw_cancelled(apply_event(recovering, Event.CANCEL))
-    return Cancellation(withdrawn, frozenset(recovering) - withdrawn)
+def cancel_recoveries(letters: DeadLetterQuerySet, *, skip_locked: bool = False) -> Cancellation:
+    """Lock the recovering letters, and withdraw each recovery that is still in its queue. See `sql/withdraw.sql`.
+
+    With `skip_locked`, a letter that another transaction has locked is left as it is, and counts as too late.
+    """
+    recovering = letters.filter(recovery_status=RECOVERING)
+    is_cancelled = Q(last_event=Event.CANCEL, last_event__isnull=False)  # These go last, so that a repeat gets further.
+    ordered = recovering.alias(is_cancelled=is_cancelled).order_by("is_cancelled")
+    found = list(ordered.values_list("pk", flat=True)[: MAX_CANCELLED + 1])
+    letter_ids = found[:MAX_CANCELLED]
+    chosen = recovering.filter(pk__in=letter_ids).order_by("pk")
+    locked = list(chosen.select_for_update(skip_locked=skip_locked).values_list("pk", flat=True))
+    withdrawn: frozenset[UUID] = frozenset()
+    for start in range(0, len(locked), CANCEL_BATCH_ROWS):
+        withdrawn |= withdraw_cancelled(apply_event(locked[start : start + CANCEL_BATCH_ROWS], Event.CANCEL))
+    return Cancellation(withdrawn, frozenset(letter_ids) - withdrawn, has_more=len(found) > MAX_CANCELLED)
+
+
+def hold_restored(dead_letter_ids: Sequence[UUID]) -> Cancellation:
+    """Hold the unresolved ones of locked letters, whose work may have been done since a backup that was restored."""
+    letters = DeadLetter.objects.filter(pk__in=dead_letter_ids)
+    cancellation = cancel_recoveries(letters)
+    apply_event(cancellation.too_late, Event.CANCEL, Decision.RESTORED)
+    sql = """
+        SELECT r.hold_reason, array_agg(id) AS ids
+          FROM unnest(%s::uuid[]) AS id, deadletters_get_restriction(id, now()) r GROUP BY 1
+    """
+    for row in fetch_all(sql, [uuid_array(dead_letter_ids)]):
+        apply_event(row.ids, Event.HOLD, _HOLDS_AFTER_RESTORE.get(row.hold_reason, Decision.RESTORED))
+    return cancellation
 
 
 def withdraw_cancelled(dead_letter_ids: Sequence[UUID]) -> frozenset[UUID]:

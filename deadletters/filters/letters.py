@@ -28,6 +28,7 @@ from deadletters.filters.fields import (
     parse_uuid,
 )
 from deadletters.filters.pagination import Cursor
+from deadletters.lifecycle import HOLD_REASONS
 from queues.core.messages import find_stream_ids
 from queues.core.outcomes import Cause, FailureReason
 from queues.masking.text import mask_subject
@@ -45,6 +46,15 @@ REASONS = {
 OTHER_SOURCES = "other"
 """The `source` value that selects every source not in `SOURCES`. Other programs can store any source name."""
 
+_HOLD_LABELS = {
+    "restored": _("Database restored"),
+    "inspect": _("Needs inspection"),
+    "refused": _("Recovery refused"),
+    "needs_build": _("Needs a new build"),
+    "no_outcome": _("No outcome"),
+    "exhausted": _("Policy exhausted"),
+}
+HOLDS = {reason.value: _HOLD_LABELS[reason] for reason in HOLD_REASONS}
 AGAIN = {"yes": _("Yes")}
 SEARCHABLE = {"yes": _("Yes"), "no": _("No")}
 
@@ -118,6 +128,7 @@ class LetterFilter(TimeRangeFilter):
     status: str = term(CodeField(STATUSES, label=_("Status"), help_text=_("Recovery status")))
     again: str = term(ChoiceField(AGAIN, label=_("Failed again"), help_text=_("Failed again after a recovery")))
     disposition: str = term(CodeField(DISPOSITIONS, label=_("Decision"), help_text=_("Decision made by an operator")))
+    hold: str = term(ChoiceField(HOLDS, label=_("Hold reason"), help_text=_("Why the system holds the letter")))
     owner: str = term(OwnerField(label=_("Owner"), help_text=_("Assigned user, or - for unassigned")))
     type: str = term(TextField(label=_("Type"), help_text=_("Message type"), max_length=MAX_NAME))
     reason: str = term(FailureReasonField(label=_("Reason"), help_text=_("Failure reason")))

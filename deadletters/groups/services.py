@@ -1,6 +1,7 @@
 """Triage a failure group. Used by the dashboard, the admin and the CLI."""
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
@@ -88,10 +89,11 @@ def change_group(
 
     FailureGroup.objects.filter(pk=group_id).update(**values)
     if INHERITED_FIELDS.intersection(changed.after):
-        apply.enqueue_group_update(group_id)
+        changed = replace(changed, cancellation=apply.enqueue_group_update(group_id))
     if "held_at" in values:
         shared_holds.update_followers(FailureGroup.objects.get(pk=group_id), actor)
     before, after = changed.as_json()
+    after |= changed.cancellation.as_json()
     log.record(actor=actor, action="triage", group_id=group_id, before=before, after=after, reason=reason)
     return changed
 

@@ -66,7 +66,7 @@ def _set_disposition(group: FailureGroup, disposition: Disposition, actor: log.A
     before, after = ({"operator_disposition": int(value)} for value in (group.operator_disposition, disposition))
     group.operator_disposition, group.state_at = disposition, database_now()
     regrouping.save_regrouped(group)
-    apply.enqueue_group_update(group.pk)
+    after |= apply.enqueue_group_update(group.pk).as_json()
     reason = "Follows the hold of another group that fails in the same function."
     log.record(actor=actor, action="triage", group_id=group.pk, before=before, after=after, reason=reason)
 

@@ -72,8 +72,14 @@ class Action:
     def get_values(self) -> dict[str, Any]:
         return {name: value() if callable(value) else value for name, value in self.values.items()}
 
+    @property
+    def cancels_recovery(self) -> bool:
+        return cancels_recovery(self.values)
+
     def applies_to(self, letter: DeadLetter) -> bool:
         """Return True if the action is allowed, and the letter does not already have its `values`."""
+        if letter.recovery_status == RECOVERING and self.cancels_recovery:
+            return True
         return not self.get_blocking_status(letter) and bool(
             not self.values or get_differences(letter, self.get_values())
         )
@@ -185,10 +191,15 @@ TRIAGE_PERMISSIONS = sorted({action.permission for action in BULK_ACTIONS.values
 TRIAGE_COLUMNS = sorted({"held_by_group", *(name for action in _TABLE for name in (*action.values, *action.fields))})
 
 
+def cancels_recovery(values: Mapping[str, Any]) -> bool:
+    """Return True if saving the values withdraws a letter's recovery, provided that it has not been sent."""
+    return values.get("recovery_status") in (HELD, GIVEN_UP)
+
+
 def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the values that would change a letter.
 
-    A recovering letter keeps its status. Its disposition takes effect if the message fails again. Holding a letter
+    A recovering letter keeps its status. Its disposition takes effect when the recovery ends. Holding a letter
     that its group holds makes the hold the letter's own, and reopening a redelivered letter does not end its hold.
     """
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:

@@ -103,6 +103,7 @@ class TaskDelivery(models.Model):
         key: A hash of the source and the record ID.
         record: While the task runs, the JSON of the failure record that is imported if its worker dies. Not masked.
         worker_id, url: The worker that runs it, and the URL at which that worker reached the dashboard.
+        is_restored: The record comes from a backup, so the task may have ended since.
         missed_checks, checked_at: See `connectors/celery/running.py`.
         state: The Celery state in which the delivery has ended, or "".
         source_id, started_at, dead_letter_id: The task's ID, the start and the letter of a delivery that was lost.
@@ -114,6 +115,7 @@ class TaskDelivery(models.Model):
     record = models.BinaryField(null=True)
     worker_id = models.UUIDField(null=True)
     url = models.TextField(db_default="")
+    is_restored = models.BooleanField(db_default=False)
     missed_checks = models.SmallIntegerField(db_default=0)
     checked_at = models.DateTimeField(db_default=Now())
     state = models.TextField(db_default="")

@@ -13,6 +13,8 @@ from django.db import transaction
 from django.db.models import F
 
 from deadletters.core import wakeups
+from deadletters.core.transitions import Cancellation, cancel_recoveries
+from deadletters.lifecycle import Event
 from deadletters.models import DeadLetter, PolicyUpdateJob
 from deadletters.policies import queries
 from deadletters.policies.decisions import apply_policies
@@ -31,10 +33,16 @@ def enqueue_policy_update(scope: PolicyScope) -> None:
     wakeups.wake_scheduler()
 
 
-def enqueue_group_update(group_id: UUID) -> None:
-    """Create a job for a group's letters and run its first batch. Call this in the transaction of the change."""
+def enqueue_group_update(group_id: UUID) -> Cancellation:
+    """Create a job for a group's letters and run its first batch. Call this in the transaction of the change.
+
+    Returns:
+        The recoveries that the group's hold has cancelled at once. The job cancels any others.
+    """
+    cancellation = _cancel_held_recoveries(group_id)
     _process_batch(PolicyUpdateJob.objects.create(group_id=group_id))
     wakeups.wake_scheduler()
+    return cancellation
 
 
 def process_updates(*, seconds: float) -> bool:
@@ -56,11 +64,17 @@ def process_updates(*, seconds: float) -> bool:
             job = jobs.exclude(pk__in=deferred).first()
             if job is None:
                 return False
-            is_complete = _process_batch(job)
+            has_more = job.group_id is not None and _cancel_held_recoveries(job.group_id).has_more
+            is_complete = has_more or _process_batch(job)
         if not is_complete:
             deferred.add(job.pk)
         if time.monotonic() >= deadline:
             return True
+
+
+def _cancel_held_recoveries(group_id: UUID) -> Cancellation:
+    letters = queries.select_held_recoveries(group_id).exclude(last_event=Event.CANCEL)
+    return cancel_recoveries(letters, skip_locked=True)
 
 
 def _process_batch(job: PolicyUpdateJob) -> bool:

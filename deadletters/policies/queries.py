@@ -6,7 +6,10 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from django.db.models import Exists, OuterRef
+
 from deadletters.models import DeadLetter, Disposition, FailureGroup, PolicyUpdateJob, RecoveryPolicy, RecoveryStatus
+from deadletters.models.letters import DeadLetterQuerySet
 from queues.db import fetch_all
 
 ScanCursor = tuple[datetime, UUID]
@@ -103,6 +106,19 @@ def _scan(sql: str, params: dict[str, Any], after: ScanCursor | None, limit: int
         if len(ids) == limit:
             break
     return LetterBatch(ids=ids, cursor=last)
+
+
+def select_held_recoveries(group_id: UUID) -> DeadLetterQuerySet:
+    """Return the letters whose recovery started before their group's hold. A person has chosen any later recovery."""
+    group = FailureGroup.objects.filter(pk=group_id, held_at__isnull=False).first()
+    if group is None:
+        return DeadLetter.objects.none()
+    fingerprints = group.fingerprints.filter(
+        fingerprint=OuterRef("error_fingerprint"), version=OuterRef("error_fingerprint_version")
+    )
+    letters = DeadLetter.objects.filter(Exists(fingerprints), recovery_status=RecoveryStatus.RECOVERING)
+    letters = letters.exclude(last_recovery_at__gt=group.held_at)
+    return letters if group.held_sources is None else letters.filter(source_table__in=group.held_sources)
 
 
 def find_stale_group_holds(group_id: UUID, limit: int) -> Sequence[UUID]:

@@ -24,6 +24,7 @@ from deadletters.connectors import destinations
 from deadletters.core import permissions, wakeups
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.rights import describe_sources, get_allowed_sources
+from deadletters.core.transitions import Cancellation, cancel_recoveries
 from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RunKind, RunState
@@ -249,9 +250,16 @@ def end_wait(*, user: Any, run_id: UUID, reason: str = "", seen_at: datetime | N
 
 
 @transaction.atomic
-def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
-    """End a run, started or not. Unsent letters are skipped, and letters in flight still complete."""
-    actor, run = _authorize_and_lock(user, run_id)
+def stop(*, user: Any, run_id: UUID, reason: str = "") -> Cancellation:
+    """End a run, started or not. Waiting letters are skipped, and recoveries that are still queued are withdrawn.
+
+    A run that has already ended can be stopped while it has queued messages. It keeps its state and stop reason.
+    """
+    actor, run = _authorize_and_lock(user, run_id, allow_queued=True)
+    cancellation = cancel_recoveries(runs.select_recovering(run))  # First, because letters are locked before items.
+    if run.stop_reason or run.has_ended:
+        _audit_and_wake(actor, run, "run_stop", cancellation.as_json(), reason)
+        return cancellation
     unsent = runs.count_waiting(run_id)
     store.set_stop_reason(run_id, StopReason.BY_USER, user=actor.name)
     if unsent <= store.SKIP_BATCH_SIZE:
@@ -259,7 +267,8 @@ def stop(*, user: Any, run_id: UUID, reason: str = "") -> None:
         store.end_run(run_id, RunState.STOPPED)
     else:
         store.update_run(run_id, state=RunState.RUNNING)  # The dispatcher skips the items in batches.
-    _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent}, reason)
+    _audit_and_wake(actor, run, "run_stop", {"not_sent": unsent, **cancellation.as_json()}, reason)
+    return cancellation
 
 
 def describe_unconfirmed_calls(run: RecoveryRun) -> str:
@@ -303,12 +312,12 @@ def _save_destination(user: Any, run: RecoveryRun, destination: str, reason: str
     )
 
 
-def _authorize_and_lock(user: Any, run_id: UUID) -> tuple[Actor, RecoveryRun]:
-    """Check the permission and lock a run that is neither stopping nor ended."""
+def _authorize_and_lock(user: Any, run_id: UUID, *, allow_queued: bool = False) -> tuple[Actor, RecoveryRun]:
+    """Check the permission and lock a run that is neither stopping nor ended or, if allowed, has queued messages."""
     authorize_ignoring_limits(user, permissions.RECOVER)
     run = RecoveryRun.objects.select_for_update().get(pk=run_id)
     actor = authorize(user, permissions.RECOVER, sources=run.sources)
-    if run.stop_reason or run.has_ended:
+    if (run.stop_reason or run.has_ended) and not (allow_queued and runs.has_queued_messages(run)):
         raise _state_error(_("The run has already finished or been stopped."), "ended")
     return actor, run
 

@@ -92,8 +92,9 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     last_hour_start = trends.LAST_HOUR.axis(now).start
     open_letters = _get_letters(source).filter(recovery_status=RecoveryStatus.PENDING)
     outcomes, is_rate_sampled = _count_outcomes(now, source)
-    # Skipped letters were not sent, and nobody knows whether redelivered ones succeeded.
-    without_result = outcomes[RecoveryOutcome.SKIPPED] + outcomes[RecoveryOutcome.REDELIVERED]
+    # Skipped and withdrawn recoveries did not finish, and nobody knows whether redelivered ones succeeded.
+    no_results = (RecoveryOutcome.SKIPPED, RecoveryOutcome.WITHDRAWN, RecoveryOutcome.REDELIVERED)
+    without_result = sum(outcomes[outcome] for outcome in no_results)
     own = summarize_workers()[source] if source and has_workers(load_all_connectors().get(source)) else None
     if own:
         workers: dict[str, Any] = {"alive": own.live, "newest": own.last_seen_at}

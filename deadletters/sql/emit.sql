@@ -50,6 +50,14 @@ LANGUAGE plpgsql AS $$
 DECLARE
     v_deleted uuid[];
 BEGIN
+    -- A drainer claims a stream without locking its messages, so even a stream that has only just arrived needs a lock.
+    INSERT INTO wh_streams (queue, stream_id, due_at, version)
+    SELECT DISTINCT {{queue}}, w.stream_id, p_now, 1 FROM {{work}} w
+     WHERE w.dead_letter_id = ANY (p_letters) AND w.processed_at IS NULL AND w.stream_id IS NOT NULL
+       AND NOT EXISTS (SELECT FROM wh_streams s WHERE s.queue = {{queue}} AND s.stream_id = w.stream_id)
+     ORDER BY 1, 2
+        ON CONFLICT DO NOTHING;
+
     -- MATERIALIZED keeps the planner from locking a stream before it has checked the message.
     WITH unleased AS MATERIALIZED (
         SELECT w.{{id}} AS id, {{queue}} AS queue, w.stream_id FROM {{work}} w
@@ -58,13 +66,18 @@ BEGIN
         SELECT w.{{id}} FROM {{work}} w
          WHERE w.{{id}} = ANY (ARRAY(
                SELECT u.id FROM unleased u
-                WHERE NOT EXISTS (SELECT FROM wh_streams s WHERE s.queue = u.queue AND s.stream_id = u.stream_id)
+                WHERE u.stream_id IS NULL
                    OR EXISTS (SELECT FROM wh_streams s WHERE s.queue = u.queue AND s.stream_id = u.stream_id
                                  AND (s.lease_expiry > p_now) IS NOT TRUE FOR UPDATE SKIP LOCKED)))
            AND w.processed_at IS NULL AND (w.lease_expiry > p_now) IS NOT TRUE
            FOR UPDATE SKIP LOCKED
     ), deleted AS (
-        DELETE FROM {{work}} w USING idle WHERE w.{{id}} = idle.{{id}} RETURNING w.dead_letter_id
+        DELETE FROM {{work}} w USING idle WHERE w.{{id}} = idle.{{id}}
+        RETURNING w.dead_letter_id, {{queue}} AS queue, w.stream_id
+    ), woken AS (
+        -- The stream may have been waiting for the next attempt of the deleted message.
+        UPDATE wh_streams s SET due_at = p_now, version = s.version + 1
+          FROM deleted d WHERE s.queue = d.queue AND s.stream_id = d.stream_id AND s.due_at > p_now
     )
     SELECT array_agg(dead_letter_id) INTO v_deleted FROM deleted;
     IF v_deleted IS NOT NULL THEN

@@ -43,6 +43,7 @@ DECLARE
     v_letters uuid[] := deadletters_find_unsent(p_letters);
     v_tried uuid[];
     v_untried uuid[];
+    v_items uuid[];
 BEGIN
     IF cardinality(v_letters) = 0 THEN
         RETURN v_letters;
@@ -52,6 +53,7 @@ BEGIN
     v_letters := deadletters_delete_messages(v_letters, p_now);
     v_untried := ARRAY(SELECT unnest(v_letters) EXCEPT SELECT unnest(v_tried));
     v_tried := ARRAY(SELECT unnest(v_letters) INTERSECT SELECT unnest(v_tried));
+    v_items := ARRAY(SELECT l.current_item_id FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters));
 
     UPDATE wh_dead_letters l
        SET recoveries_total = greatest(l.recoveries_total - 1, 0), current_item_id = NULL,
@@ -75,7 +77,7 @@ BEGIN
      WHERE o.id = ANY (deadletters_latest_occurrences(v_letters)) AND o.recovery_sent_at IS NOT NULL;
     UPDATE deadletters_recovery_items
        SET state = 'skipped', reason = p_reason, sent_at = NULL, delayed_until = NULL, ended_at = p_now
-     WHERE dead_letter_id = ANY (v_letters) AND (state = 'sent') IS TRUE;
+     WHERE item_id = ANY (v_items) AND (state IN ('sent', 'timed_out')) IS TRUE;
 
     PERFORM deadletters_apply_event(v_letters, 'withdraw', p_now);
     -- A policy would otherwise send the letter again with its next scan.

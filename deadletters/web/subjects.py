@@ -215,6 +215,7 @@ def _get_context(
     notes = _get_notes_context(request, subject_type, subject_id)
     key = notes["note_key"]
     can_erase = get_allowed_sources(request.user, permissions.PURGE).is_all
+    permitted = _count_permitted(request, permissions.TRIAGE, key, by_status)
     return {
         **notes,
         "subject_type": subject_type,
@@ -224,7 +225,8 @@ def _get_context(
         "by_status": by_status,
         "total": total,
         "open_total": by_status.get(RecoveryStatus.PENDING, 0),
-        "open_count": _count_permitted(request, permissions.TRIAGE, key, by_status).get(RecoveryStatus.PENDING, 0),
+        "open_count": permitted.get(RecoveryStatus.PENDING, 0),
+        "cancel_count": permitted.get(RecoveryStatus.PENDING, 0) + permitted.get(RecoveryStatus.RECOVERING, 0),
         "recoverable": counts.sum_statuses(_count_permitted(request, permissions.RECOVER, key, by_status)).recoverable,
         "summary": subject_detail.get_summary(subject_type, subject_id),
         "page": page,

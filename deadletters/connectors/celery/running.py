@@ -26,6 +26,7 @@ from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import RunningTask, build_batch, parse_record
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.timeouts import statement_timeout
+from deadletters.core.transitions import hold_restored
 from deadletters.models import DeadLetter, RemoteSource, SourceToken, SourceWorker, TaskDelivery
 from deadletters.models.connectors import SUCCESS_LIFETIME
 from deadletters.models.sources import WORKER_TIMEOUT
@@ -91,12 +92,16 @@ def find_lost_tasks() -> bool:
         due.filter(source=source).set_missed_checks(F("missed_checks") + 1)
 
     deadline = time.monotonic() + LOST_TASKS_SECONDS
-    lost = silent.filter(missed_checks__gte=MISSED_CHECKS)
-    for key, source in lost.order_by("reported_at").values_list("key", "source")[:MAX_RECORDS]:
+    lost = silent.filter(missed_checks__gte=MISSED_CHECKS).order_by("reported_at")
+    for key, source, is_restored in lost.values_list("key", "source", "is_restored")[:MAX_RECORDS]:
         try:
             with statement_timeout(6 * TIMEOUT_SECONDS):
                 records = [parse_record(json.loads(bytes(row.record or b""))) for row in lost.filter(key=key)]
                 store_records(connectors[source], build_batch(records))
+                if is_restored:
+                    letter_id = TaskDelivery.objects.filter(key=key).values("dead_letter_id")
+                    letters = DeadLetter.objects.filter(pk__in=letter_id)
+                    hold_restored(list(letters.locked().values_list("pk", flat=True)))
         except Exception as error:  # Its text could quote the arguments.
             log.error("lost_task_not_stored", source=source, error=type(error).__name__)
             running.filter(key=key).set_missed_checks(0)  # The others go first.

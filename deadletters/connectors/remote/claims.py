@@ -11,7 +11,6 @@ from datetime import timedelta
 from typing import Any, NamedTuple, Self
 from uuid import UUID, uuid4
 
-from django.db import transaction
 from django.db.models import Count, Exists, Min, OuterRef, Q, QuerySet, TextField, Value
 from django.db.models.fields.json import KT
 from django.db.models.functions import Coalesce, Now, Substr
@@ -184,12 +183,6 @@ def end_abandoned(limit: int) -> int:
     return _end_rows(_get_rows().filter(is_removed | is_overtaken | is_expired), limit)
 
 
-@transaction.atomic
-def withdraw_unclaimed(source: str | None = None, *, reason: str) -> None:
-    """Take back the recoveries that no worker has claimed, of one source or of all, and reopen their letters."""
-    _end_rows(_get_rows(source).filter(lease_token=None), reason=reason)
-
-
 def count_waiting(source: str | None = None) -> QuerySet[OutboxMessage, dict[str, Any]]:
     """Return the recoveries that no worker holds, as rows of `source`, `queue`, `count` and `oldest_at`."""
     rows = _get_rows(source).filter(Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
@@ -234,11 +227,8 @@ def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[
     ]
 
 
-def _end_rows(rows: QuerySet[Any], limit: int | None = None, *, reason: str = REMOVED_MESSAGE) -> int:
-    """Delete the rows that have been overtaken, and reopen the letters of the others.
-
-    `reason` becomes the refusal of the letters whose recovery has not been claimed.
-    """
+def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
+    """Delete the rows that have been overtaken, and reopen the letters of the others."""
     if not (message_ids := _lock(rows, limit)):
         return 0
     awaited = OutboxMessage.objects.filter(_is_awaited(), pk__in=message_ids)
@@ -250,7 +240,7 @@ def _end_rows(rows: QuerySet[Any], limit: int | None = None, *, reason: str = RE
         elif claim_ids[delivery.row.message_id]:
             results.append(_end(delivery, EXPIRED_MESSAGE, cause=Cause.WORKER_LOST))
         else:
-            results.append(_end(delivery, reason))
+            results.append(_end(delivery, REMOVED_MESSAGE))
     record.write(results)
     return len(message_ids)
 

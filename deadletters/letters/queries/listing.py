@@ -318,6 +318,7 @@ def _apply_indexed_filters(
     since, until = filters.times(now)
     lookups = {
         "recovery_status": STATUSES.get(filters.status),
+        "recovery_status__exact": RecoveryStatus.HELD if filters.hold else None,
         "source_table": filters.source_table,
         "failure_reason": filters.reason_number,  # Its index also serves a source's reason.
         "source_reason": SOURCE_REASONS.get(filters.reason),
@@ -465,6 +466,7 @@ def _get_unindexed_condition(filters: LetterFilter) -> Q:
         return Q()
     lookups = {
         "cause": filters.cause,
+        "hold_reason": filters.hold,
         "operator_disposition": filters.disposition_number,
         "generation": filters.generation,
         "destination": filters.destination,

@@ -2,9 +2,10 @@
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
-from functools import partial
+from functools import partial, reduce
+from operator import or_
 from typing import Any
 from uuid import UUID
 
@@ -15,13 +16,13 @@ from django.utils.translation import gettext as _
 from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize_selection
 from deadletters.common.text import make_storable
-from deadletters.connectors.remote.claims import withdraw_unclaimed
 from deadletters.connectors.remote.services import revoke_tokens
 from deadletters.core.exceptions import field_error
 from deadletters.core.labels import get_label
 from deadletters.core.rights import get_allowed_sources
+from deadletters.core.transitions import Cancellation
 from deadletters.filters.selection import Letters, Matching
-from deadletters.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS
+from deadletters.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS, Action
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import ChangeSet
@@ -44,18 +45,27 @@ class BulkResult:
     ids: Sequence[UUID] = ()
     skipped: Mapping[str, int] = field(default_factory=dict)
     started_at: datetime | None = None
+    cancellation: Cancellation = field(default_factory=Cancellation)
 
     @property
     def count(self) -> int:
         return len(self.ids)
 
 
-def resolve_selection(scope: Letters | Matching, *, now: datetime) -> Sequence[UUID]:
+def adds_recovering(scope: Letters | Matching, action: Action) -> bool:
+    """Return True if an action on all open letters also covers those that a recovery has just taken from the list."""
+    return action.cancels_recovery and isinstance(scope, Matching) and scope.filters.status == "open"
+
+
+def resolve_selection(scope: Letters | Matching, *, now: datetime, with_recovering: bool = False) -> Sequence[UUID]:
     """Return the ids of the selected letters. Raise `ValidationError` if a filter matches more than MAX_LETTERS."""
     if isinstance(scope, Letters):
         return list(dict.fromkeys(scope.ids))
     ids: list[UUID] = []
-    for letters in listing.select_for_action(scope.filters, now=now):
+    querysets = list(listing.select_for_action(scope.filters, now=now))
+    if with_recovering:
+        querysets += listing.select_for_action(replace(scope.filters, status="recovering"), now=now)
+    for letters in querysets:
         ids += letters.order_by().values_list("pk", flat=True)[: MAX_LETTERS + 1 - len(ids)]
     if len(ids) > MAX_LETTERS:
         message = _("More than %(limit)s letters match. Narrow the filter.")
@@ -104,6 +114,7 @@ def bulk_triage(
     changed_ids: list[UUID] = []
     skipped = Counter[str]()
     started_at = None
+    cancellation = Cancellation()
     for start in range(0, len(letter_ids), BATCH_ROWS):
         batch = letter_ids[start : start + BATCH_ROWS]
         with transaction.atomic():
@@ -117,6 +128,9 @@ def bulk_triage(
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
             changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
+            cancellation |= reduce(or_, (change.cancellation for change in changed.values()), Cancellation())
+            if cancellation and start + BATCH_ROWS >= len(letter_ids):
+                log.record(actor=actor, action="cancel_recoveries", after=cancellation.as_json(), reason=reason)
         changed_ids.extend(changed)
         skipped += Counter(get_label(status) for status in map(rule.get_blocking_status, letters) if status)
         skipped += Counter(
@@ -124,7 +138,7 @@ def bulk_triage(
         )
         skipped += Counter({_("already up to date"): len(allowed) - len(changed)})
         skipped += Counter({_("gone"): len(batch) - len(letters) - left_out})
-    return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at)
+    return BulkResult(ids=changed_ids, skipped=dict(skipped), started_at=started_at, cancellation=cancellation)
 
 
 def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason: str = "") -> tuple[int, int]:
@@ -138,8 +152,6 @@ def revoke_and_hold(*, user: Any, name: str, token_id: int | None = None, reason
     held = triage_unresolved(
         user=user, action="hold", source=name, reason=reason or "A token of the source was revoked."
     )
-    # Last, because a policy can send a letter until it is held.
-    withdraw_unclaimed(name, reason="The recovery was withdrawn when a token of the source was revoked.")
     return revoked, held
 
 

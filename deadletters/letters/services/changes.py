@@ -11,18 +11,20 @@ from django.utils.translation import gettext as _
 from deadletters.common.text import make_storable
 from deadletters.core.exceptions import reason_required
 from deadletters.core.fields import MAX_REASON
+from deadletters.core.transitions import Cancellation
 from queues.masking.text import mask_text
 
 
 @dataclass(frozen=True, kw_only=True)
 class ChangeSet:
-    """The old and new values of the fields that changed. It is false if nothing changed."""
+    """The old and new values of the fields that changed, and the cancelled recoveries. It is false without either."""
 
     before: Mapping[str, Any] = field(default_factory=dict)
     after: Mapping[str, Any] = field(default_factory=dict)
+    cancellation: Cancellation = field(default_factory=Cancellation)
 
     def __bool__(self) -> bool:
-        return bool(self.after)
+        return bool(self.after or self.cancellation)
 
     @classmethod
     def compare(cls, instance: object, values: Mapping[str, Any]) -> Self:

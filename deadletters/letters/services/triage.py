@@ -21,7 +21,14 @@ from deadletters.core import permissions, transitions
 from deadletters.core.exceptions import StaleChange, field_error
 from deadletters.core.transitions import RecoverResult
 from deadletters.core.wakeups import wake_scheduler
-from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_COLUMNS, Action, get_differences
+from deadletters.letters.actions import (
+    ACTIONS,
+    TRIAGE_ACTIONS,
+    TRIAGE_COLUMNS,
+    Action,
+    cancels_recovery,
+    get_differences,
+)
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.services.changes import ChangeSet
 from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, Event
@@ -240,18 +247,26 @@ def save_values(
         updates = {name: changes[ids[0]].after[name] for name in columns}
         if updates.keys() & {"operator_disposition", "recovery_status"}:
             updates |= _get_decision_columns(values, is_reopened=is_reopened)
+        if "recovery_status" not in updates:
+            updates.pop("last_event", None)  # A recovery stays cancelled.
         if is_reopened:
             _copy_group_holds(ids)
         DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
         if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
             transitions.unblock_streams(ids)
     apply_policies([letter_id for letter_id, change in changes.items() if change.after.keys() != {"owner"}])
-    if values.get("recovery_status") in (HELD, GIVEN_UP):
-        transitions.cancel_recoveries(DeadLetter.objects.filter(pk__in=[letter.pk for letter in letters]))
+    changes |= _cancel_recoveries(letters, changes) if cancels_recovery(values) else {}
     if changes and values.get("operator_disposition") == Disposition.RETRY_NOW:
         wake_scheduler()
     record_changes("triage", changes, actor, reason)
     return changes
+
+
+def _cancel_recoveries(letters: Sequence[DeadLetter], changes: Mapping[UUID, ChangeSet]) -> dict[UUID, ChangeSet]:
+    """Cancel the recoveries of locked letters, and return the changes of those letters with the result added."""
+    ids = [letter.pk for letter in letters if letter.recovery_status == RecoveryStatus.RECOVERING]
+    cancellation = transitions.cancel_recoveries(DeadLetter.objects.filter(pk__in=ids))
+    return {pk: replace(changes.get(pk, ChangeSet()), cancellation=cancellation.for_letter(pk)) for pk in ids}
 
 
 def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> dict[str, Any]:
@@ -273,6 +288,7 @@ def record_changes(code: str, changes: Mapping[UUID, ChangeSet], actor: Actor, r
     entries = []
     for letter_id, change in changes.items():
         before, after = change.as_json()
+        after |= change.cancellation.as_json()
         entries.append({"dead_letter_id": letter_id, "before": before or None, "after": after})
     log.record_many(entries, actor=actor, action=code, reason=reason)
 

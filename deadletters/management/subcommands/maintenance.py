@@ -5,18 +5,13 @@ from typing import Any
 
 from deadletters.alerts import channels, services
 from deadletters.audit import log
-from deadletters.connectors.remote.claims import withdraw_unclaimed
 from deadletters.core import permissions
 from deadletters.groups.recount import recount
 from deadletters.letters import search
-from deadletters.letters.services.bulk import triage_unresolved
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
-from deadletters.models import RecoveryRun, RunState
-from deadletters.recovery import services as recovery
+from deadletters.management.subcommands.options import add_comment_option
+from deadletters.recovery import restores
 from queues import periodic
-
-RESTORED = "The database was restored from a backup."
-MAY_HAVE_RUN = "This letter may have been recovered after that backup was taken. Check before you recover it."
 
 
 def register(subparsers: Any) -> None:
@@ -32,7 +27,9 @@ def register(subparsers: Any) -> None:
     add_subcommand(subparsers, "recount", handle_recount, description)
 
     description = "hold the unresolved letters and stop the runs of a restored backup, so that no work is repeated"
-    add_subcommand(subparsers, "after-restore", handle_after_restore, description)
+    parser = add_subcommand(subparsers, "after-restore", handle_after_restore, description)
+    parser.add_argument("--release", action="store_true", help="end the holds of the restore, and no others")
+    add_comment_option(parser)
 
     description = "run the periodic work once, without Celery; `queues drain` delivers the messages"
     add_subcommand(subparsers, "run-scheduled", handle_run_scheduled, description)
@@ -66,16 +63,19 @@ def handle_recount(context: Context) -> int:
 
 
 def handle_after_restore(context: Context) -> int:
-    log.authorize(context.user, permissions.TRIAGE)
-    runs = RecoveryRun.objects.filter(stop_reason="").exclude(state__in=[RunState.STOPPED, RunState.FINISHED])
-    run_ids = list(runs.values_list("pk", flat=True))
-    for run_id in run_ids:
-        recovery.stop(user=context.user, run_id=run_id, reason=RESTORED)
-    held = triage_unresolved(user=context.user, action="hold", reason=RESTORED)
-    triage_unresolved(user=context.user, action="note", changes={"text": f"{RESTORED} {MAY_HAVE_RUN}"})
-    withdraw_unclaimed(reason=RESTORED)
-    stopped = len(run_ids)
-    context.write_result({"held": held, "stopped": stopped}, f"Held {held:,} letter(s) and stopped {stopped:,} run(s).")
+    if context.options.release:
+        released, still_held = restores.release_backup(user=context.user, reason=context.options.comment)
+        text = f"Ended the restore's hold on {released:,} letter(s), of which {still_held:,} have another hold."
+        context.write_result({"released": released, "still_held": still_held}, text)
+        return SUCCESS
+    held, stopped, cancellation = restores.hold_backup(user=context.user, reason=context.options.comment)
+    text = f"Held {held:,} letter(s) and stopped {stopped:,} run(s). {cancellation.describe()}".strip()
+    context.write_result({"held": held, "stopped": stopped, **cancellation.as_json()}, text)
+    context.write_message("Give up the letters whose work has been done, and then run `after-restore --release`.")
+    context.write_message(
+        "Warning: subjects that were erased since the backup have returned, and tokens that were revoked since then "
+        "are valid. Erase and revoke them again."
+    )
     return SUCCESS
 
 

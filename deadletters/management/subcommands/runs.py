@@ -10,6 +10,7 @@ from uuid import UUID
 
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
+from deadletters.core.transitions import Cancellation
 from deadletters.filters import SIZES, CursorPage, ItemFilter, RunFilter
 from deadletters.management.subcommands.base import SUCCESS, Context, add_subcommand
 from deadletters.management.subcommands.options import (
@@ -65,7 +66,7 @@ def register(subparsers: Any) -> None:
         ("pause", services.pause, "stop sending letters until the run is resumed"),
         ("resume", services.resume, "resume a paused run"),
         ("end-wait", services.end_wait, "let a run continue without what it is waiting for"),
-        ("stop", services.stop, "stop a run permanently, or cancel one that has not started"),
+        ("stop", services.stop, "end or discard a run, and withdraw its recoveries that are still queued"),
     ):
         add_comment_option(add_run_action(name, partial(handle_state_change, service=service), description))
 
@@ -124,17 +125,21 @@ def handle_start(context: Context) -> int:
     return SUCCESS
 
 
-def handle_state_change(context: Context, *, service: Callable[..., None]) -> int:
-    service(user=context.user, run_id=context.options.run_id, reason=context.options.comment)
-    write_run(context, context.options.run_id)
+def handle_state_change(context: Context, *, service: Callable[..., Cancellation | None]) -> int:
+    cancellation = service(user=context.user, run_id=context.options.run_id, reason=context.options.comment)
+    write_run(context, context.options.run_id, cancellation)
     return SUCCESS
 
 
-def write_run(context: Context, run_id: UUID) -> None:
+def write_run(context: Context, run_id: UUID, cancellation: Cancellation | None = None) -> None:
     """Print the current state of a run."""
     run, totals = runs.get_run(run_id), runs.count_items(run_id)
     wait = get_wait(run)
-    context.write_result(RUN_STATUS.serialize(run, totals=totals, waiting_for=wait), _format_run(run, totals, wait))
+    result, text = RUN_STATUS.serialize(run, totals=totals, waiting_for=wait), _format_run(run, totals, wait)
+    if cancellation:
+        result |= cancellation.as_json()
+        text += f"\n  {cancellation.describe()}"
+    context.write_result(result, text)
 
 
 def describe_progress(run: RecoveryRun, totals: Mapping[str, int]) -> str:

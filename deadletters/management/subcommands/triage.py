@@ -55,6 +55,7 @@ def handle_action(context: Context, *, action: str) -> int:
     """Apply an action to each letter separately. A letter that it leaves unchanged counts as a success."""
     exit_code = SUCCESS
     for letter_id in dict.fromkeys(context.options.ids):
+        changed = services.ChangeSet()
         try:
             changed = services.change_letter(
                 dead_letter_id=letter_id,
@@ -71,7 +72,8 @@ def handle_action(context: Context, *, action: str) -> int:
         except DeadLetter.DoesNotExist:
             success, message = False, "not found"
         result = {"dead_letter_id": str(letter_id), "success": success, "message": message}
-        context.write_result(result, f"{letter_id}  {message}")
+        text = f"{letter_id}  {message}  {changed.cancellation.describe()}".rstrip()
+        context.write_result({**result, **changed.cancellation.as_json()}, text)
         if not success:
             exit_code = FAILURE
     return exit_code
@@ -102,7 +104,8 @@ def handle_triage(context: Context) -> int:
         raise UsageError(_describe_error(exc)) from exc
     before, after = changed.as_json()
     summary = ", ".join(_describe_change(name, before[name], after[name]) for name in after)
-    context.write_result({"before": before, "after": after}, summary or "No changes.")
+    text = f"{summary}\n{changed.cancellation.describe()}".strip()
+    context.write_result({"before": before, "after": after, **changed.cancellation.as_json()}, text or "No changes.")
     return SUCCESS
 
 

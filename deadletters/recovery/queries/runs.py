@@ -17,13 +17,16 @@ from deadletters.filters.selection import Matching, parse_scope
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries import listing
 from deadletters.models import (
+    DeadLetter,
     FailureGroup,
     GroupAlias,
     GroupFingerprint,
     ItemState,
     RecoveryItem,
     RecoveryRun,
+    RecoveryStatus,
 )
+from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.recovery.plan import Plan
 
@@ -199,6 +202,18 @@ def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = Fals
         return CursorPage(rows=items)
     last = items[filters.size - 1]
     return CursorPage(rows=items[: filters.size], next=ItemCursor(position=last.position, rank=ranks[last.state]))
+
+
+def select_recovering(run: RecoveryRun) -> DeadLetterQuerySet:
+    """Return the letters that are recovering because of a run, even if their items have timed out."""
+    items = run.items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT])
+    is_current = Exists(items.filter(dead_letter_id=OuterRef("pk"), pk=OuterRef("current_item_id")))
+    return DeadLetter.objects.filter(is_current, recovery_status=RecoveryStatus.RECOVERING)
+
+
+def has_queued_messages(run: RecoveryRun) -> bool:
+    """Return True if any recovery of a run has neither ended nor been handed to a broker."""
+    return select_recovering(run).filter(redelivered_at=None).exists()
 
 
 def count_waiting(run_id: UUID) -> int:

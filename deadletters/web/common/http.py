@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 from zoneinfo import ZoneInfo, available_timezones
 
 from django.conf import global_settings, settings
+from django.contrib import messages
 from django.http import HttpRequest
 from django.shortcuts import resolve_url
 from django.urls import NoReverseMatch, ResolverMatch, reverse
@@ -17,6 +18,7 @@ from django_htmx.middleware import HtmxDetails
 
 from deadletters.conf import conf
 from deadletters.core.timeouts import statement_timeout
+from deadletters.core.transitions import Cancellation
 from deadletters.filters import LetterFilter
 from deadletters.web.common.routing import is_reachable, resolve_path
 
@@ -133,3 +135,10 @@ def stream_with_timeout(chunks: Iterable[T]) -> Iterator[T]:
 def _resolve_dashboard_url(path: str) -> ResolverMatch | None:
     match = resolve_path(path)
     return match if match and match.app_name == "deadletters" else None
+
+
+def report_cancellation(request: HttpRequest, cancellation: Cancellation) -> None:
+    """Add a message that counts the withdrawn recoveries. It is a warning if any others may still run."""
+    if cancellation:
+        level = messages.WARNING if cancellation.too_late or cancellation.has_more else messages.SUCCESS
+        messages.add_message(request, level, cancellation.describe())

@@ -34,7 +34,7 @@ from deadletters.recovery.queries.runs import list_group_runs, list_waiting_runs
 from deadletters.web.common import cli_hints
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import invalid_request
-from deadletters.web.common.http import wants_fragment
+from deadletters.web.common.http import report_cancellation, wants_fragment
 from deadletters.web.common.params import allow_params, one_of
 from deadletters.web.common.sources import add_source, check_source_param, get_source_filter
 from deadletters.web.common.users import get_owner_warning
@@ -91,6 +91,7 @@ def triage(request: HttpRequest, group_id: UUID) -> HttpResponse:
         else:
             if is_changed:
                 messages.success(request, form.success_message)
+                report_cancellation(request, form.cancellation)
                 if warning := get_owner_warning(form.cleaned_data.get("owner")):
                     messages.warning(request, warning)
             else:

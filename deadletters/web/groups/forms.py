@@ -14,6 +14,7 @@ from django.utils.translation import gettext_lazy as _
 
 from deadletters.audit.descriptions import FieldChange
 from deadletters.core.fields import ReasonField
+from deadletters.core.transitions import Cancellation
 from deadletters.display import dates
 from deadletters.filters import SIZES
 from deadletters.groups import merging, services
@@ -69,6 +70,7 @@ class GroupActionForm(VersionedActionForm):
         initial = {"action": self.name, "row_version": group.row_version, "seen": describe_triage(group)}
         super().__init__(data, initial=initial)
         self.group, self.user = group, user
+        self.cancellation = Cancellation()
 
     def get_changes(self) -> Mapping[str, object]:
         """Return the new values of the group's fields."""
@@ -84,6 +86,7 @@ class GroupActionForm(VersionedActionForm):
             row_version=self.cleaned_data["row_version"],
             open_count=self.cleaned_data.get("open_count"),
         )
+        self.cancellation = changes.cancellation
         return bool(changes)
 
     def reject_as_stale(self, group: FailureGroup) -> None:

@@ -21,6 +21,7 @@ from django_htmx.http import push_url
 
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
+from deadletters.core.transitions import Cancellation
 from deadletters.display import visits
 from deadletters.filters import SIZES, GroupFilter
 from deadletters.filters.groups import GROUP_SORTS, GROUP_STATES, GROUPED_BY, TYPE_SORTS
@@ -30,7 +31,7 @@ from deadletters.letters.queries.sources import check_source, list_sources
 from deadletters.models import FailureGroup
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import error_response
-from deadletters.web.common.http import get_referring_page, wants_fragment
+from deadletters.web.common.http import get_referring_page, report_cancellation, wants_fragment
 from deadletters.web.common.params import allow_params, check_timestamp
 from deadletters.web.common.sources import check_source_param, get_source_filter
 from deadletters.web.groups.forms import BulkTriageForm, MergeForm, SeenGroup
@@ -119,6 +120,7 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
         return redirect(f"{reverse('deadletters:group_merge')}?{query}")
 
     changes, changed, stale_ids = form.get_changes(request.user), 0, []
+    cancellation = Cancellation()
     with transaction.atomic():
         regrouping.lock_grouping()
         # Newest first, because a hold can spread to a newer group, whose version would then look stale.
@@ -126,22 +128,24 @@ def bulk_triage(request: HttpRequest) -> HttpResponse:
         positions = {pk: position for position, pk in enumerate(groups.values_list("pk", flat=True))}
         for seen in sorted(selection, key=lambda seen: positions.get(seen.id, 0)):
             try:
-                changed += bool(
-                    services.change_group(
-                        group_id=seen.id,
-                        user=request.user,
-                        changes=changes,
-                        row_version=seen.row_version,
-                        open_count=seen.open_count,
-                    )
+                result = services.change_group(
+                    group_id=seen.id,
+                    user=request.user,
+                    changes=changes,
+                    row_version=seen.row_version,
+                    open_count=seen.open_count,
                 )
             except (StaleChange, FailureGroup.DoesNotExist):
                 stale_ids.append(seen.id)
+            else:
+                changed += bool(result)
+                cancellation |= result.cancellation
         transaction.set_rollback(bool(stale_ids))
     if stale_ids:
         return _reject_stale(request, stale_ids, back_url)
     message = ngettext("%(count)s group updated.", "%(count)s groups updated.", changed)
     messages.success(request, message % {"count": changed})
+    report_cancellation(request, cancellation)
     return redirect(back_url)
 
 

@@ -139,6 +139,10 @@ def describe_triage(action: Action, letter: DeadLetter, changed: services.Change
     """Return the message for the result of a triage action. `letter` is the letter before the action."""
     if not changed:
         return _("Nothing was changed.")
+    if changed.cancellation.withdrawn:
+        return f"{action.past_label} {letter_count(1)}. {changed.cancellation.describe()}"
+    if changed.cancellation:
+        return " ".join([changed.cancellation.describe(), _("The decision applies unless the recovery succeeds.")])
     if letter.recovery_status == RecoveryStatus.RECOVERING and "operator_disposition" in changed.after:
         return _("Saved. The decision applies if the message fails again.")
     if action.fields and all(value in EMPTY_VALUES for value in changed.after.values()):

@@ -30,6 +30,7 @@ from deadletters.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS, TRIAGE_PER
 from deadletters.letters.forms import LetterTriageForm
 from deadletters.letters.queries.rows import get_newest_rows
 from deadletters.letters.services import bulk
+from deadletters.lifecycle import RECOVERING
 from deadletters.models import DeadLetter
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response
@@ -73,7 +74,8 @@ class SelectionForm(forms.Form):
         now = database_now()
         if isinstance(scope, Matching):
             scope = Matching(filters=scope.filters.frozen_at(min(self.cleaned_data["requested_at"], now)))
-        self.ids = bulk.resolve_selection(scope, now=now)
+        self.with_recovering = bulk.adds_recovering(scope, self.cleaned_data["action"])
+        self.ids = bulk.resolve_selection(scope, now=now, with_recovering=self.with_recovering)
 
     def authorize(self, user: Any) -> None:
         """Keep in `permitted_ids` the letters on which the user may act. Raise `PermissionDenied` if there are none."""
@@ -206,6 +208,7 @@ def _render_confirmation(
         "total": len(letters),
         "skipped": len(letters) - form.applicable,
         "statuses": dict(Counter(letter.recovery_status for letter in letters)),
+        "cancelled": action.cancels_recovery and sum(letter.recovery_status == RECOVERING for letter in letters),
         "rows": get_newest_rows(selection.permitted_ids, SAMPLE_SIZE),
         "now": timezone.now(),
         "cancel_url": _get_return_url(selection),
@@ -223,16 +226,21 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
             since=result.started_at.isoformat(),
         )
         context["audit_url"] = f"{reverse('deadletters:audit_list')}?{entries.query()}"
-    if action.undo and 0 < result.count <= MAX_UNDO_LETTERS:
+    undo_ids = set(result.ids) if action.undo else set()
+    if action.undo and RECOVERING not in BULK_ACTIONS[action.undo].statuses:
+        undo_ids -= result.cancellation.too_late
+    if 0 < len(undo_ids) <= MAX_UNDO_LETTERS:
         query = {
             "action": action.undo,
             "filter": selection.cleaned_data["filter"],
-            "letters": ".".join(letter_id.hex for letter_id in result.ids),
+            "letters": ".".join(letter_id.hex for letter_id in sorted(undo_ids)),
         }
         context["undo_url"] = reverse("deadletters:bulk_confirm", query=query)
+        context["undo_count"] = len(undo_ids)
         context["undo_label"] = BULK_ACTIONS[action.undo].label
     html = render_to_string("deadletters/letters/_bulk_message.html", context)
-    messages.add_message(request, messages.SUCCESS if result.count else messages.WARNING, html)
+    is_complete = result.count and not result.cancellation.too_late
+    messages.add_message(request, messages.SUCCESS if is_complete else messages.WARNING, html)
 
 
 def _invalid_selection(request: HttpRequest, selection: SelectionForm) -> HttpResponse:

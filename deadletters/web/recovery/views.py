@@ -23,11 +23,12 @@ from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field, error_message
 from deadletters.core.rights import get_allowed_sources
+from deadletters.core.transitions import Cancellation
 from deadletters.filters import ItemFilter, RunFilter
 from deadletters.filters.selection import Matching, get_scope_fingerprint, parse_scope
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters.queries import listing, timeline
-from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
+from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, scheduler, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
@@ -38,7 +39,7 @@ from deadletters.web.common import cli_hints, selection
 from deadletters.web.common.decorators import require_permission
 from deadletters.web.common.errors import ERROR_TEMPLATE, error_response, invalid_request
 from deadletters.web.common.forms import VersionedActionForm
-from deadletters.web.common.http import get_referring_page, wants_fragment
+from deadletters.web.common.http import get_referring_page, report_cancellation, wants_fragment
 from deadletters.web.common.lists import bind_filter_form, render_list
 from deadletters.web.common.params import allow_params
 from deadletters.web.recovery.forms import PatchForm, RunActionForm, StartForm
@@ -165,19 +166,20 @@ def change_state(request: HttpRequest, run_id: UUID) -> HttpResponse:
     if not form.is_valid():
         return invalid_request(request, _("Unknown action, or the comment is too long. Nothing was changed."))
     action = form.cleaned_data["action"]
-    actions: dict[str, tuple[Callable[..., None], str]] = {
+    actions: dict[str, tuple[Callable[..., Cancellation | None], str]] = {
         "pause": (services.pause, _("Paused the run. Letters in flight will still complete.")),
         "resume": (services.resume, _("Resumed the run.")),
         "end_wait": (partial(services.end_wait, seen_at=form.cleaned_data["seen_at"]), _("Ended the wait.")),
-        "stop": (services.stop, _("Stopped the run. No more letters will be sent.")),
+        "stop": (services.stop, _("Stopped the run.")),
         "discard": (services.stop, _("Discarded the run. Nothing was sent.")),
     }
     service, message = actions[action]
     with transaction.atomic(), suppress(ValidationError):
         run = get_object_or_404(RecoveryRun.objects.select_for_update(), pk=run_id)
         if action != "discard" or run.starts_at is None:  # Another user may have started it.
-            service(user=request.user, run_id=run_id, reason=form.cleaned_data["reason"])
+            cancellation = service(user=request.user, run_id=run_id, reason=form.cleaned_data["reason"])
             messages.success(request, message)
+            report_cancellation(request, cancellation or Cancellation())
             return redirect(run)
     return _render_state_conflict(request, run)
 
@@ -305,6 +307,8 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
         context["items"] = [(item, letters.get(item.dead_letter_id)) for item in items.rows]
         context["next_cursor"] = items.next
+    if (run.stop_reason or run.has_ended) and (progress.in_flight or progress.counts.get(ItemState.TIMED_OUT)):
+        context["has_queued_messages"] = runs.has_queued_messages(run)
     if progress.failed:
         context["errors"] = runs.count_errors(run.pk)
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:

@@ -155,7 +155,7 @@ def test_group_note_is_stored_and_audited(operator, group):
     assert OperatorAction.objects.get().group_id == group.pk
 
 
-def test_disposition_does_not_interrupt_a_recovery(operator):
+def test_disposition_does_not_interrupt_a_recovery_that_has_left_its_queue(operator):
     letter = create_letter(status=RecoveryStatus.RECOVERING)
 
     services.change_letter(

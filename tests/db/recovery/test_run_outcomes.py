@@ -27,6 +27,7 @@ from tests.support.runs import (
     start_and_dispatch,
     start_run,
 )
+from tests.support.triage import while_claimed
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -82,7 +83,8 @@ def test_disposition_set_in_flight_does_not_change_the_outcome(shop, operator, d
     dead_letter_messages(1)
     run_id = start_and_dispatch(operator)
     letter = DeadLetter.objects.get()
-    change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": disposition})
+    with while_claimed():
+        change_letter(dead_letter_id=letter.pk, user=operator, changes={"operator_disposition": disposition})
     assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERING
 
     drain_inbox()
@@ -95,11 +97,12 @@ def test_success_overrides_giving_up(shop, operator):
     dead_letter_messages(1)
     shop.fix()
     run_id = start_and_dispatch(operator)
-    change_letter(
-        dead_letter_id=DeadLetter.objects.get().pk,
-        user=operator,
-        changes={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED},
-    )
+    with while_claimed():
+        change_letter(
+            dead_letter_id=DeadLetter.objects.get().pk,
+            user=operator,
+            changes={"operator_disposition": Disposition.MARK_PERMANENTLY_FAILED},
+        )
 
     drain_inbox()
 

@@ -22,6 +22,7 @@ from tests.support.runs import (
     dead_letter_messages,
     drain_inbox,
     item_counts,
+    reason_counts,
     run_to_completion,
     start_and_dispatch,
     start_run,
@@ -102,8 +103,9 @@ def test_stop_waits_for_the_current_send(shop, operator, monkeypatch):
     monkeypatch.undo()
     dispatcher.dispatch_runs(AMPLE_SECONDS)
 
-    assert item_counts(run_id) == {"sent": 5, "skipped": 15}
-    assert len(queued_letter_ids()) == 5
+    assert item_counts(run_id) == {"skipped": 20}
+    assert reason_counts(run_id) == {"withdrawn": 5, "run_stopped": 15}
+    assert not queued_letter_ids()
     assert RecoveryRun.objects.get().state == RunState.STOPPED
 
 

@@ -34,6 +34,7 @@ from tests.support.runs import (
     start_and_dispatch,
     start_run,
 )
+from tests.support.triage import while_claimed
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -206,7 +207,8 @@ def test_stop_skips_only_unsent_letters(shop, operator):
     dead_letter_messages(6)
     shop.fix()
     run_id = start_and_dispatch(operator, Plan(canary=0, in_flight=2))
-    services.stop(user=operator, run_id=run_id)
+    with while_claimed():
+        services.stop(user=operator, run_id=run_id)
 
     assert item_counts(run_id) == {"sent": 2, "skipped": 4}
     assert runs.get_run(run_id).state == RunState.STOPPED

@@ -11,7 +11,7 @@ from queues.models import DeliveryLogEntry
 from tests.support.draining import drain
 from tests.support.factories import create_letter
 from tests.support.locking import run_concurrently
-from tests.support.triage import set_disposition
+from tests.support.triage import set_disposition, while_claimed
 
 
 @pytest.fixture
@@ -186,7 +186,8 @@ def test_recovered_message_keeps_its_stream_position(handlers):
 def test_disposition_set_in_flight_applies_after_a_failure(flaky, disposition, status):
     letter = dead_letter_message()
     recover(letter.dead_letter_id, "ann")
-    set_disposition(letter.dead_letter_id, disposition)
+    with while_claimed():
+        set_disposition(letter.dead_letter_id, disposition)
     drain()
 
     letter.refresh_from_db()
@@ -198,7 +199,8 @@ def test_success_overrides_a_hold(flaky):
     letter = dead_letter_message()
     flaky["works"] = True
     recover(letter.dead_letter_id, "ann")
-    set_disposition(letter.dead_letter_id, 2)
+    with while_claimed():
+        set_disposition(letter.dead_letter_id, 2)
     drain()
 
     letter.refresh_from_db()

@@ -12,7 +12,7 @@ from queues.models import InboxMessage, OutboxMessage, Stream
 from queues.store import claims
 from tests.support.claims import claim_messages
 from tests.support.draining import drain
-from tests.support.triage import set_disposition
+from tests.support.triage import set_disposition, while_claimed
 
 pytestmark = pytest.mark.django_db
 
@@ -119,7 +119,8 @@ def test_giving_up_in_flight_unblocks_after_the_next_failure(steps):
     drain()
     letter = DeadLetter.objects.get()
     recover(letter.dead_letter_id, "ann")
-    set_disposition(letter.dead_letter_id, Disposition.MARK_PERMANENTLY_FAILED)
+    with while_claimed():
+        set_disposition(letter.dead_letter_id, Disposition.MARK_PERMANENTLY_FAILED)
     drain()
     drain()
 

@@ -149,12 +149,26 @@ def test_letters_behind_a_repeated_failure_are_skipped(source, operator):
     assert source.payloads == [1, 2, 3, 4, 5]
 
 
-def test_sweep_withdraws_blocked_items_of_a_stopped_run(source, operator):
+def test_sweep_withdraws_blocked_items_of_a_paused_run(source, operator):
     run_id = start_run(operator, Letters(ids=create_stream(source, length=2, moved=[2])))
     fail_on(source, 1)
     dispatch_runs(AMPLE_SECONDS)
-    services.stop(user=operator, run_id=run_id)
+    services.pause(user=operator, run_id=run_id)
     source.drain()
 
     assert timeouts.sweep() == 1
     assert (reason_counts(run_id), source.rows()) == ({"stream_blocked": 1}, [])
+
+
+@pytest.mark.parametrize(
+    ("disposition", "payloads"), [(Disposition.HOLD_INDEFINITELY, []), (Disposition.MARK_PERMANENTLY_FAILED, [2, 3])]
+)
+def test_withdrawn_letter_blocks_later_recoveries_unless_it_is_given_up(source, operator, disposition, payloads):
+    letter_ids = create_stream(source, length=3, moved=[2])
+    start_run(operator, Letters(ids=letter_ids))
+    dispatch_runs(AMPLE_SECONDS)
+
+    set_disposition(letter_ids[0], disposition)
+    source.drain_repeatedly(2)
+
+    assert source.payloads == payloads

@@ -5,7 +5,8 @@ from uuid import uuid4
 import pytest
 
 from deadletters.filters import LetterFilter
-from deadletters.filters.selection import Matching
+from deadletters.filters.selection import Letters, Matching
+from deadletters.letters.services import change_letter, recover
 from deadletters.models import DeadLetter, RecoveryStatus, RunState
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -41,6 +42,35 @@ def test_six_letters_are_recovered_by_a_run_with_canaries_in_a_project_with_sent
     assert list(DeadLetter.objects.values_list("recovery_status", flat=True)) == [RecoveryStatus.RECOVERED] * 6
     finished = [record["id"] for record in deployment.ledger.read() if record["event"] == "finished"]
     assert sorted(finished) == sorted(get_task_id(deployment.name, name, "") for name in names)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setup", [Setup("solo"), Setup("solo", reporting="http")], ids=str)
+def test_worker_that_starts_later_runs_no_cancelled_recovery(deploy, setup):
+    deployment, user = deploy(setup), create_user("lea", "Leads")
+    deployment.wait_until_ready()
+    for number in range(4):
+        deployment.call("send_task", "fail", str(uuid4()), {"args": [number]})
+    eventually(lambda: DeadLetter.objects.count() == 4, "the failures are imported")
+    deployment.stop_worker()
+    deployment.fix()
+    given_up, held, stopped, wanted = DeadLetter.objects.order_by("pk")
+    run_id = start_run(user, Letters(ids=[stopped.pk]))
+    dispatch_runs(AMPLE_SECONDS)
+    for letter in (given_up, held, wanted):
+        assert recover(dead_letter_id=letter.pk, user=user).is_sent
+
+    change_letter(dead_letter_id=given_up.pk, user=user, action="give_up")
+    change_letter(dead_letter_id=held.pk, user=user, action="hold")
+    assert services.stop(user=user, run_id=run_id).withdrawn == {stopped.pk}
+    deployment.restart_worker()
+    if not setup.is_remote:
+        eventually(lambda: deployment.count("ready") == 2, "the worker is ready")
+        deployment.call("publish_recoveries")
+
+    eventually(DeadLetter.objects.filter(pk=wanted.pk, recovered_at__isnull=False).exists, "the last task has run")
+    finished = [record["id"] for record in deployment.ledger.read() if record["event"] == "finished"]
+    assert finished == [str(wanted.source_id)]
 
 
 @pytest.mark.slow

@@ -1,0 +1,72 @@
+"""Keep a restored backup from repeating the work that was done after it was taken."""
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from django.db import transaction
+
+from deadletters.audit import log
+from deadletters.core import permissions
+from deadletters.core.transitions import Cancellation, apply_event, hold_restored
+from deadletters.letters.services.bulk import BATCH_ROWS, triage_unresolved
+from deadletters.lifecycle import HELD, UNRESOLVED, Decision, Event
+from deadletters.models import DeadLetter, RecoveryRun, RunState, TaskDelivery
+from deadletters.models.letters import DeadLetterQuerySet
+from deadletters.recovery import services
+
+RESTORED = "The database was restored from a backup."
+MAY_HAVE_RUN = "This letter may have been recovered after that backup was taken. Check before you recover it."
+
+
+class RestoreResult(NamedTuple):
+    """The numbers of held letters and stopped runs, and what became of the recoveries in the backup."""
+
+    held: int
+    stopped: int
+    cancellation: Cancellation
+
+
+def hold_backup(*, user: Any, reason: str = "") -> RestoreResult:
+    """Stop the runs, and hold the unresolved letters and the future letters of the tasks that were running.
+
+    Each batch is its own transaction, and the call can be repeated.
+    """
+    actor = log.authorize(user, permissions.TRIAGE)
+    TaskDelivery.objects.running().update(is_restored=True)
+    held, cancellation = 0, Cancellation()
+    runs = RecoveryRun.objects.filter(stop_reason="").exclude(state__in=[RunState.STOPPED, RunState.FINISHED])
+    run_ids = list(runs.values_list("pk", flat=True))
+    for run_id in run_ids:
+        cancellation |= services.stop(user=user, run_id=run_id, reason=RESTORED)
+    for letters in _split(DeadLetter.objects.filter(recovery_status__in=UNRESOLVED)):
+        with transaction.atomic():
+            ids = list(letters.locked().values_list("pk", flat=True))
+            result = hold_restored(ids)
+            entries = [{"dead_letter_id": pk, "after": result.for_letter(pk).as_json() or None} for pk in ids]
+            log.record_many(entries, actor=actor, action="hold_restored", reason=reason)
+        held += len(ids)
+        cancellation |= result
+    # The note also reaches whoever ends another hold of the letter.
+    triage_unresolved(user=user, action="note", changes={"text": f"{RESTORED} {MAY_HAVE_RUN}"})
+    return RestoreResult(held, len(run_ids), Cancellation(cancellation.withdrawn, cancellation.too_late))
+
+
+def release_backup(*, user: Any, reason: str = "") -> tuple[int, int]:
+    """End the holds whose reason is `restored`. Return their number, and how many of those letters are still held."""
+    actor = log.authorize(user, permissions.TRIAGE)
+    released = still_held = 0
+    for letters in _split(DeadLetter.objects.filter(recovery_status=HELD, hold_reason=Decision.RESTORED)):
+        with transaction.atomic():
+            ids = apply_event(letters.locked().values_list("pk", flat=True), Event.RELEASE)
+            entries = [{"dead_letter_id": pk} for pk in ids]
+            log.record_many(entries, actor=actor, action="release_restored", reason=reason)
+            still_held += DeadLetter.objects.filter(pk__in=ids, recovery_status=HELD).count()
+        released += len(ids)
+    return released, still_held
+
+
+def _split(letters: DeadLetterQuerySet) -> Iterator[DeadLetterQuerySet]:
+    ids: list[UUID] = list(letters.order_by("pk").values_list("pk", flat=True))
+    for start in range(0, len(ids), BATCH_ROWS):
+        yield letters.filter(pk__in=ids[start : start + BATCH_ROWS])
