@@ -5,7 +5,6 @@ from contextlib import contextmanager
 from deadletters.letters.services import change_letter
 from deadletters.management.subcommands.base import SystemUser
 from queues.core.sources import INBOX, Queue
-from queues.db import execute
 from tests.support.claims import claim_messages
 
 
@@ -20,5 +19,4 @@ def while_claimed(queue=None):
     rows, lease = claim_messages(queue)
     assert rows
     yield
-    for table in (queue.source, "wh_streams"):
-        execute(f"UPDATE {table} SET lease_token = NULL, lease_expiry = NULL WHERE lease_token = %s", [lease.token])
+    lease.release_all()

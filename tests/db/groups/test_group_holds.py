@@ -206,6 +206,7 @@ def test_retry_now_does_not_release_a_letter_from_its_group(operator, recovering
 def test_releasing_a_group_does_not_release_a_timed_out_letter(operator, recovering_letter, sql, steps, status):
     letter = recovering_letter
     group = roll_up_group(letter)
+    sql("DELETE FROM wh_inbox")  # The message is lost, so the hold cannot withdraw it.
     actions = {
         "time_out": lambda: time_out(letter, sql),
         "hold_group": lambda: change(group, operator, HOLD),
