@@ -20,7 +20,7 @@ from queues.db import execute, fetch_all, fetch_value, uuid_array
 
 MAX_CANCELLED = 10_000
 """The most recoveries that one call of `cancel_recoveries` examines."""
-CANCEL_BATCH_ROWS = 1_000
+CANCEL_BATCH_ROWS = 250
 """Letters per statement."""
 
 _HOLDS_AFTER_RESTORE: dict[str | None, Decision] = {
