@@ -72,12 +72,7 @@ BEGIN
            AND w.processed_at IS NULL AND (w.lease_expiry > p_now) IS NOT TRUE
            FOR UPDATE SKIP LOCKED
     ), deleted AS (
-        DELETE FROM {{work}} w USING idle WHERE w.{{id}} = idle.{{id}}
-        RETURNING w.dead_letter_id, {{queue}} AS queue, w.stream_id
-    ), woken AS (
-        -- The stream may have been waiting for the next attempt of the deleted message.
-        UPDATE wh_streams s SET due_at = p_now, version = s.version + 1
-          FROM deleted d WHERE s.queue = d.queue AND s.stream_id = d.stream_id AND s.due_at > p_now
+        DELETE FROM {{work}} w USING idle WHERE w.{{id}} = idle.{{id}} RETURNING w.dead_letter_id
     )
     SELECT array_agg(dead_letter_id) INTO v_deleted FROM deleted;
     IF v_deleted IS NOT NULL THEN
