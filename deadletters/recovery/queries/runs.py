@@ -18,13 +18,16 @@ from deadletters.filters.selection import Matching, parse_scope
 from deadletters.groups.queries import lookup
 from deadletters.letters.queries import listing
 from deadletters.models import (
+    DeadLetter,
     FailureGroup,
     GroupAlias,
     GroupFingerprint,
     ItemState,
     RecoveryItem,
     RecoveryRun,
+    RecoveryStatus,
 )
+from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, format_reason
 from deadletters.payloads import secrets
 from deadletters.recovery.plan import Plan
@@ -212,6 +215,18 @@ def get_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
     errors = dict(fetch_all(sql, [list(letter_ids)]))
     secrets_by_id = secrets.load_letter_secrets(errors, secrets.PAGE_SECONDS)
     return {letter_id: mask_error_line(secrets_by_id[letter_id].hide(error)) for letter_id, error in errors.items()}
+
+
+def select_recovering(run: RecoveryRun) -> DeadLetterQuerySet:
+    """Return the letters that are recovering because of a run, even if their items have timed out."""
+    items = run.items.filter(state__in=[ItemState.SENT, ItemState.TIMED_OUT])
+    is_current = Exists(items.filter(dead_letter_id=OuterRef("pk"), pk=OuterRef("current_item_id")))
+    return DeadLetter.objects.filter(is_current, recovery_status=RecoveryStatus.RECOVERING)
+
+
+def has_queued_messages(run: RecoveryRun) -> bool:
+    """Return True if any recovery of a run has neither ended nor been handed to a broker."""
+    return select_recovering(run).filter(redelivered_at=None).exists()
 
 
 def count_waiting(run_id: UUID) -> int:
