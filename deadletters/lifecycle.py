@@ -84,16 +84,17 @@ TRANSITIONS = (
         Event.SUCCEED,
         (*UNRESOLVED, GIVEN_UP, REDELIVERED),
         RECOVERED,
-        "The handler succeeds, a receipt arrives, or another delivery of the same call succeeds.",
+        "A receipt arrives, or the handler or another delivery of the same call returns without an error.",
     ),
     Transition(Event.REOPEN, (GIVEN_UP, REDELIVERED), OPEN, "A person reopens the letter."),
     Transition(Event.REOPEN, (RECOVERED,), HELD, "A person reopens the letter, and gives a reason."),
 )
 
 
-def get_statuses(*events: Event) -> tuple[RecoveryStatus, ...]:
-    """Return the statuses in which any of the events can happen."""
-    return tuple(sorted({status for row in TRANSITIONS if row.event in events for status in row.from_statuses}))
+def get_statuses(*events: Event, to: RecoveryStatus | None = None) -> tuple[RecoveryStatus, ...]:
+    """Return the statuses in which any of the events can happen, and leads to the status `to` if that is given."""
+    rows = [row for row in TRANSITIONS if row.event in events and to in (None, row.to_status)]
+    return tuple(sorted({status for row in rows for status in row.from_statuses}))
 
 
 class WarningClass(StrEnum):

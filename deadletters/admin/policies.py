@@ -113,7 +113,7 @@ class PolicyForm(OptimisticLockForm):
     def _check_probes(self, source: str | None) -> None:
         """Check that the policy can send probes while it waits for an error to clear."""
         if not source:
-            self.add_error("source", "Choose a source, because only some sources confirm that a probe succeeded.")
+            self.add_error("source", "Choose a source, because only some sources report the outcome of a probe.")
         elif refusal := probes.explain_refusal([source]):
             self.add_error("waits_for_canary", refusal)
         if self.cleaned_data.get("max_recoveries") == 0:

@@ -109,7 +109,8 @@ class LetterDetail(Endpoint):
     def patch(self, request: Request, dead_letter_id: UUID, data: JSON) -> JSON:
         """Apply an action to a letter, or change its fields. The disposition `none` releases or reopens it.
 
-        Each change also needs its own permission, which is `deadletters.triage` except for `retry_now`.
+        Each change also needs its own permission, which is `deadletters.triage` except for `retry_now` and
+        `reopen_recovered`. Only the latter reopens a recovered letter, and it needs a `reason`.
         """
         reason, version = data.pop("reason", ""), data.pop("row_version", None)
         action = data.pop("action", "")

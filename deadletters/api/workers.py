@@ -154,6 +154,7 @@ class Record(bodies.Report):
     warnings = ListField(child=CharField(), required=False)
     worker = CharField(required=False)
     is_rejected = BooleanField(required=False)
+    logged_warning = CharField(required=False, help_text="In a receipt, the first warning that the consumer logged.")
     parameters = CharField(required=False, help_text="The names of a task's positional arguments: `user, *rest`.")
     succeeded_at = serializers.DateTimeField(required=False)
     worker_id = UUIDField(required=False)

@@ -30,7 +30,7 @@ ACTIONS = {
     "bulk_triage": (gettext_lazy("Bulk triage"), gettext_lazy("Applied “%(action)s” to %(scope)s")),
     "close_duplicate": (
         gettext_lazy("Close duplicate"),
-        gettext_lazy("Closed the letter, because the same call succeeded in letter %(duplicate_of)s"),
+        gettext_lazy("Closed the letter, because the same call returned without an error in letter %(duplicate_of)s"),
     ),
     "merge_groups": (gettext_lazy("Merge groups"), gettext_lazy("Merged other groups into this group")),
     "unmerge_group": (gettext_lazy("Unmerge group"), gettext_lazy("Restored a merged group")),
@@ -129,7 +129,10 @@ ACTIONS = {
     "run_stop": (gettext_lazy("Stop run"), gettext_lazy("Stopped the run")),
     "run_wait": (gettext_lazy("Wait for canary"), gettext_lazy("Began to wait for the error to clear")),
     "run_wait_again": (gettext_lazy("Wait again"), gettext_lazy("Began to wait again, because the error has returned")),
-    "run_continue": (gettext_lazy("Error cleared"), gettext_lazy("Continued, because probe %(probes)s succeeded")),
+    "run_continue": (
+        gettext_lazy("Error cleared"),
+        gettext_lazy("Continued, because probe %(probes)s returned without an error"),
+    ),
     "run_wait_failed": (gettext_lazy("Stop waiting"), gettext_lazy("Stopped waiting after %(probes)s probe(s)")),
     "run_now": (gettext_lazy("Run now"), gettext_lazy("Requested immediate delivery")),
     "stop": (gettext_lazy("Stop message"), gettext_lazy("Stopped the message")),

@@ -1,4 +1,4 @@
-"""Notice the errors that a task or a handler logs.
+"""Notice the warnings and errors that a task or a handler logs.
 
 A handler on the root logger would miss Celery's task loggers, and others that do not propagate. The log record factory
 sees every record.
@@ -13,7 +13,7 @@ _MAX_FACTORIES = 20
 
 
 class RecordFactory:
-    """Returns the records of the previous factory unchanged, and shows errors to the listeners."""
+    """Returns the records of the previous factory unchanged, and shows warnings and errors to the listeners."""
 
     count: ClassVar[int] = 0
     listeners: ClassVar[list[Callable[[logging.LogRecord], None]]] = []
@@ -32,7 +32,7 @@ class RecordFactory:
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         record = self.previous(*args, **kwargs)
         # makeLogRecord(), which rebuilds the records of other processes, passes no level.
-        if (record.levelno or 0) >= logging.ERROR:
+        if (record.levelno or 0) >= logging.WARNING:
             for listener in self.listeners:
                 with suppress(Exception):  # Such as RecursionError. A logging call must not raise.
                     listener(record)

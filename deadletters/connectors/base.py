@@ -144,11 +144,13 @@ class Receipt:
         succeeded_at: An aware datetime, from the clock of `ImportedMessage.failed_at`. With it, the later of a success
             and a failure decides the letter's status, in whichever order they are imported.
         type: The type of the message that succeeded. It is needed to confirm a letter of another connector.
+        logged_warning: The first warning that the consumer logged while it processed the message.
     """
 
     token: str
     succeeded_at: datetime | None = None
     type: str = ""
+    logged_warning: str = ""
 
 
 class Refusal(NamedTuple):

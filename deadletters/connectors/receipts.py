@@ -89,10 +89,10 @@ def confirm_recovery(token: str | bytes | None) -> UUID | None:
 
     Returns:
         The letter's id. None if the token was not issued or its letter was purged. Also None if the letter has since
-        been edited or has failed again; it then gets a warning that the work has been done once.
+        been edited or reopened, or has failed again; it then gets a warning that the work has been done once.
     """
     for issued in find_tokens([token]).values():
-        _confirm({issued.id: None})
+        _confirm({issued.id: None}, {})
         if DeadLetter.objects.filter(pk=issued.dead_letter_id, recovery_status=RecoveryStatus.RECOVERED).exists():
             return issued.dead_letter_id
     return None
@@ -102,6 +102,7 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
     """Record the receipts that a connector has fetched, in two queries. Invalid ones are logged and ignored."""
     tokens = find_tokens((receipt.token for receipt in receipts), connector)
     times: dict[int, datetime | None] = {}
+    warnings: dict[int, str] = {}
     ignored = 0
     for receipt in receipts:
         token = tokens.get(parse_token(receipt.token))
@@ -110,10 +111,13 @@ def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:
             ignored += 1
         else:
             times[token.id] = max(filter(None, [times.get(token.id), receipt.succeeded_at]), default=None)
+            if receipt.logged_warning:
+                text = excerpt(mask_tokens(receipt.logged_warning), DEFAULT_LIMITS.message)
+                warnings[token.id] = min(text, warnings.get(token.id, text))  # As in `deadletters_confirm`.
     if ignored:
         log.warning("receipts_ignored", connector=connector.name, count=ignored)
     if times:
-        _confirm(times)
+        _confirm(times, warnings)
 
 
 def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
@@ -134,8 +138,15 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
 
 
 @transaction.atomic(savepoint=False)
-def _confirm(times: Mapping[int, datetime | None]) -> None:
-    rows = [{"id": token_id, "succeeded_at": at and at.astimezone(UTC).isoformat()} for token_id, at in times.items()]
+def _confirm(times: Mapping[int, datetime | None], warnings: Mapping[int, str]) -> None:
+    rows = [
+        {
+            "id": token_id,
+            "succeeded_at": at and at.astimezone(UTC).isoformat(),
+            "logged_warning": warnings.get(token_id),
+        }
+        for token_id, at in times.items()
+    ]
     ended_items = fetch_value("SELECT deadletters_confirm(%s)", [json.dumps(rows)])
     if ended_items:
         wakeups.wake_dispatcher()

@@ -60,6 +60,7 @@ _OTHER_CODES = {
     gettext_noop("give up"),
     gettext_noop("release"),
     gettext_noop("reopen"),
+    gettext_noop("reopen recovered"),
     gettext_noop("assign"),
     gettext_noop("gone"),
     gettext_noop("conflict"),

@@ -46,7 +46,7 @@ MAX_SIMILAR_IDS = 200
 
 LETTER_TABLES = (
     "wh_dead_letters", "deadletters_occurrences", "deadletters_payload_versions", "deadletters_search_entries",
-    "deadletters_subjects",
+    "deadletters_subjects", "deadletters_recovery_tokens",
 )  # fmt: skip
 SEARCHED_APPS = ("deadletters", "queues", "admin", "django_celery_beat")
 FREE_TEXT = {

@@ -145,6 +145,9 @@ class LetterFilter(TimeRangeFilter):
         )
     )
     generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the message failed")))
+    warned_in: str = term(
+        IdField(label=_("Logged a warning in run"), help_text=_("Run whose recovery logged a warning"))
+    )
     payload: str = term(TextField(label=_("Payload"), help_text=_("Text in the payload"), min_length=3))
     attribute: str = term(
         PatternField(
@@ -214,6 +217,10 @@ class LetterFilter(TimeRangeFilter):
     @property
     def group_id(self) -> UUID | None:
         return parse_uuid(self.group)
+
+    @property
+    def warned_run_id(self) -> UUID | None:
+        return parse_uuid(self.warned_in)
 
     @property
     def stream_ids(self) -> list[UUID]:

@@ -3,7 +3,7 @@
 CONTRIBUTING.md explains how to add an action.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -11,9 +11,11 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core import permissions
+from deadletters.core.exceptions import reason_required
 from deadletters.core.labels import get_label
 from deadletters.core.rights import get_allowed_sources
 from deadletters.filters.letters import STATUSES
+from deadletters.letters import reopening
 from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, RECOVERING, REDELIVERED, Event, get_statuses
 from deadletters.models import DeadLetter, Disposition, RecoveryStatus
 
@@ -29,12 +31,15 @@ class Action:
         permission: Needed in every interface. An action that sends a message whatever the recovery policy says must
             need `permissions.RECOVER`.
         statuses: The statuses in which the action is allowed.
+        get_restriction: Returns why the action is refused for a letter in such a status, or "". See `get_obstacle`.
+        restriction_columns: The columns that `get_restriction` reads.
         values: The new values of the letter's columns. A function is called without arguments.
         fields: The fields of `LetterTriageForm` that the user enters.
         past_label: The label in the past tense. It is followed by a number of letters.
         description: The effect, for confirmation pages and `--help`.
         undo: The name of the action that reverses this one.
         is_destructive: The letter's page asks for a reason first.
+        needs_reason: A reason is required. Lists offer the action only in bulk, and only if filtered by status.
         has_button: False if the dashboard does not offer the action.
         icon: The name of an icon.
         key: The keyboard shortcut.
@@ -44,12 +49,15 @@ class Action:
     label: Any
     permission: str
     statuses: Collection[int] = tuple(RecoveryStatus)
+    get_restriction: Callable[[DeadLetter], str] | None = None
+    restriction_columns: Sequence[str] = ()
     values: Mapping[str, Any] = field(default_factory=dict)
     fields: Sequence[str] = ()
     past_label: Any = ""
     description: Any = ""
     undo: str = ""
     is_destructive: bool = False
+    needs_reason: bool = False
     has_button: bool = True
     icon: str = ""
     key: str = ""
@@ -62,11 +70,22 @@ class Action:
         """Return the name of the letter's status, such as "given_up", if it does not allow this action."""
         return None if letter.recovery_status in self.statuses else _STATUS_NAMES[letter.recovery_status]
 
-    def check_status(self, letter: DeadLetter) -> None:
-        """Raise `ValidationError`, with the code "wrong_status", unless the letter's status allows this action."""
+    def get_obstacle(self, letter: DeadLetter) -> str:
+        """Return the status or restriction that prevents this action, as the end of "The letter is …", or ""."""
         if status := self.get_blocking_status(letter):
+            return get_label(status)
+        return self.get_restriction(letter) if self.get_restriction else ""
+
+    def check_reason(self, reason: str) -> None:
+        """Raise `ValidationError` if a required reason is blank."""
+        if self.needs_reason and not reason.strip():
+            raise reason_required(str(_("for the audit log")))
+
+    def check_status(self, letter: DeadLetter) -> None:
+        """Raise `ValidationError`, with the code "wrong_status", if the action has an obstacle."""
+        if obstacle := self.get_obstacle(letter):
             message = _("“%(action)s” is not possible: the letter is %(status)s.")
-            params = {"action": self.label, "status": get_label(status)}
+            params = {"action": self.label, "status": obstacle}
             raise ValidationError({"action": ValidationError(message % params, code="wrong_status")})
 
     def get_values(self) -> dict[str, Any]:
@@ -74,14 +93,13 @@ class Action:
 
     def applies_to(self, letter: DeadLetter) -> bool:
         """Return True if the action is allowed, and the letter does not already have its `values`."""
-        return not self.get_blocking_status(letter) and bool(
-            not self.values or get_differences(letter, self.get_values())
-        )
+        return not self.get_obstacle(letter) and bool(not self.values or get_differences(letter, self.get_values()))
 
     def has_button_for(self, status: int | None) -> bool:
         """Return True if the dashboard offers the action for letters in a status. None stands for any status."""
-        is_useful = status is None or (status in self.statuses and status != self.values.get("recovery_status"))
-        return self.has_button and is_useful
+        if status is None:
+            return self.has_button and not self.needs_reason
+        return self.has_button and status in self.statuses and status != self.values.get("recovery_status")
 
 
 _TABLE = (
@@ -135,11 +153,25 @@ _TABLE = (
         name="reopen",
         label=_("Reopen"),
         permission=permissions.TRIAGE,
-        statuses=(GIVEN_UP, REDELIVERED),
+        statuses=get_statuses(Event.REOPEN, to=OPEN),
         values={"operator_disposition": Disposition.NONE, "recovery_status": OPEN},
         past_label=_("Reopened"),
         description=_("Reopened letters can be recovered again."),
         undo="give_up",
+    ),
+    Action(
+        name="reopen_recovered",
+        label=_("Reopen and hold"),
+        permission=permissions.RECOVER,
+        statuses=get_statuses(Event.REOPEN, to=HELD),
+        get_restriction=reopening.get_restriction,
+        restriction_columns=("source_table", "origin", "destination"),
+        values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
+        past_label=_("Reopened and held"),
+        description=_(
+            "Recovered letters are held, so that a person can recover them again. That may repeat their work."
+        ),
+        needs_reason=True,
     ),
     Action(
         name="assign",

@@ -56,7 +56,7 @@ OWN_STREAM_ID = models.Func("pk", "stream_id", function="deadletters_get_own_str
 class RecoveryStatus(models.IntegerChoices):
     """The recovery state of a dead letter.
 
-    `RECOVERED` means that its message was processed successfully. `REDELIVERED` means only that another system
+    `RECOVERED` means that its code returned without an error. `REDELIVERED` means only that another system
     accepted the message: its consumer has neither confirmed it nor failed again.
     """
 
@@ -544,6 +544,7 @@ class RecoveryToken(models.Model):
         copy_failed_at: When the message last failed without a token, while this token was the letter's latest.
         confirmed_at: When a receipt arrived.
         succeeded_at: When the message last succeeded, if its receipt said so.
+        logged_warning: The first warning that the consumer logged, if its receipt had one. Not masked.
         refusal_code, refusal_text: Why the message was not sent or not run: a `Cause`, or the consumer's own code.
         refused_at: When a consumer's refusal arrived.
     """
@@ -564,6 +565,7 @@ class RecoveryToken(models.Model):
     copy_failed_at = models.DateTimeField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
+    logged_warning = models.TextField(null=True)
     refusal_code = models.TextField(null=True)
     refusal_text = models.TextField(null=True)
     refused_at = models.DateTimeField(null=True)
@@ -572,4 +574,9 @@ class RecoveryToken(models.Model):
         db_table = "deadletters_recovery_tokens"
         required_db_vendor = "postgresql"
         default_permissions = ()
-        indexes = [models.Index(name="deadletters_tokens_letter", fields=["dead_letter"])]
+        indexes = [
+            models.Index(name="deadletters_tokens_letter", fields=["dead_letter"]),
+            models.Index(
+                name="deadletters_tokens_warned", fields=["item_id"], condition=Q(logged_warning__isnull=False)
+            ),
+        ]

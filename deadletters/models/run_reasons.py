@@ -41,10 +41,10 @@ class ItemReason(models.TextChoices):
     WITHDRAWN = "withdrawn", _("taken back from its queue by Give up, Hold or Stop")
     HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")
     WAITS_AGAIN = "waits_again", _("left to the next run, because it joined this one late")
-    KEPT_FAILING = "kept_failing", _("set aside, because it kept failing while other letters succeeded")
+    KEPT_FAILING = "kept_failing", _("set aside, because it kept failing while other letters were recovered")
     RECOVERING = "recovering", _("already being recovered by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
-    RECOVERED_EARLIER = "recovered_earlier", _("an earlier recovery succeeded")
+    RECOVERED_EARLIER = "recovered_earlier", _("an earlier recovery returned without an error")
     REDELIVERED = "redelivered", _("already redelivered")
     GIVEN_UP = "given_up", _("given up")
     CHANGED = "changed", _("changed after it was selected")
@@ -71,8 +71,8 @@ class ItemReason(models.TextChoices):
     WAIT_ENDED = "wait_ended", _("its outcome is unknown, and an operator stopped waiting for it")
 
     # Identical calls.
-    DUPLICATE = "duplicate", _("left open, because the run has not seen the newest identical call succeed")
-    DUPLICATE_CLOSED = "duplicate_closed", _("closed as a duplicate, because the newest identical call succeeded")
+    DUPLICATE = "duplicate", _("left open, because the run has not seen the newest identical call return")
+    DUPLICATE_CLOSED = "duplicate_closed", _("closed as a duplicate, because the newest identical call was recovered")
     DUPLICATE_DIFFERS = "duplicate_differs", _("left open, because the newest call had other parameter names")
     DUPLICATE_UNKNOWN = "duplicate_unknown", _("an identical call has no known outcome, and may still be running")
 

@@ -28,7 +28,7 @@ class Duplicates(models.TextChoices):
 
     SEQUENTIAL = "sequential", gettext_lazy("Send all, one at a time")
     CONCURRENT = "concurrent", gettext_lazy("Send all, concurrently")
-    NEWEST = "newest", gettext_lazy("Send only the newest, and close the others once it has succeeded")
+    NEWEST = "newest", gettext_lazy("Send only the newest, and close the others once it is recovered")
 
 
 @dataclass(frozen=True, kw_only=True)

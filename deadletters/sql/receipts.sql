@@ -18,12 +18,20 @@ LANGUAGE sql STABLE AS $$
      WHERE t.dead_letter_id = p_letter AND t.cycle = p_cycle ORDER BY t.id + 0 DESC LIMIT 1
 $$;
 
+-- Returns true if a person has reopened the letter since a token was issued. The person wants the work to be done again,
+-- so no receipt, refusal or publication of that token decides the letter's status.
+CREATE FUNCTION deadletters_predates_reopening(p_issued_at timestamptz, p_reopened_at timestamptz) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT (p_issued_at < p_reopened_at) IS TRUE
+$$;
+
 -- Returns the token whose refusal explains why a letter is not recovered, or no row. Takes no locks.
 --
 -- A failure of the message disproves a refusal by its sender, but not that of a consumer who got another delivery.
 CREATE FUNCTION deadletters_get_refusal(p_letter uuid) RETURNS SETOF deadletters_recovery_tokens LANGUAGE sql STABLE AS $$
     SELECT t.* FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
      WHERE l.dead_letter_id = p_letter AND t.refusal_code IS NOT NULL
+       AND NOT deadletters_predates_reopening(t.issued_at, l.reopened_at)
        AND (t.refused_at IS NOT NULL OR num_nonnulls(t.failed_at, t.confirmed_at) = 0)
        AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}}, {{RecoveryStatus.PERMANENTLY_FAILED}})
      LIMIT 1
@@ -118,6 +126,7 @@ BEGIN
 
         UPDATE wh_dead_letters l SET cycle = v_token.cycle
          WHERE l.dead_letter_id = v_token.dead_letter_id AND (l.recovery_status <> {{RecoveryStatus.RECOVERED}}) IS TRUE
+           AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)
            AND v_token.cycle >= l.cycle + (l.recovery_status = {{RecoveryStatus.RECOVERING}} AND l.redelivered_at IS NULL)::integer;
         CONTINUE WHEN NOT FOUND;
         UPDATE deadletters_occurrences o SET outcome = 'refused', recovery_ended_at = p_now
@@ -149,12 +158,12 @@ BEGIN
                     ELSE coalesce(greatest(t.failed_at, t.copy_failed_at) > p_token.succeeded_at, t.id > p_token.id) END);
 END $$;
 
--- Records receipts. A repeated receipt changes nothing, unless it has a later time.
+-- Records receipts. A repeated receipt changes nothing, unless it has a later time or a logged warning.
 --
--- A receipt closes its letter, whatever the status, unless the letter has been edited or has failed since. It then
--- only gives the letter a warning; see deadletters_get_warnings.
+-- A receipt closes its letter, whatever the status, unless the letter has since been edited or reopened, or has failed.
+-- It then only gives the letter a warning; see deadletters_get_warnings.
 --
--- p_receipts: array of {id, succeeded_at}, at most one per token. The caller has checked the tokens.
+-- p_receipts: array of {id, succeeded_at, logged_warning}, at most one per token. The caller has checked the tokens.
 -- Returns the number of items ended. Locks: letters in id order, then tokens, occurrences and items.
 CREATE FUNCTION deadletters_confirm(p_receipts jsonb, p_now timestamptz DEFAULT clock_timestamp()) RETURNS integer
 LANGUAGE plpgsql{{by_key}} AS $$
@@ -170,8 +179,14 @@ DECLARE
     v_count integer;
 BEGIN
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
+    -- Two deliveries of one message can log different warnings. least() keeps the same one in any order of arrival.
+    IF p_receipts @? '$[*] ? (@.logged_warning != null)' THEN
+        UPDATE deadletters_recovery_tokens t SET logged_warning = least(t.logged_warning, r.logged_warning COLLATE "C")
+          FROM jsonb_to_recordset(p_receipts) AS r(id bigint, logged_warning text)
+         WHERE t.id = ANY (v_tokens) AND t.id = r.id AND r.logged_warning IS NOT NULL;
+    END IF;
     WITH confirmed AS (
-        UPDATE deadletters_recovery_tokens t SET confirmed_at = p_now, succeeded_at = r.succeeded_at
+        UPDATE deadletters_recovery_tokens t SET confirmed_at = coalesce(t.confirmed_at, p_now), succeeded_at = r.succeeded_at
           FROM jsonb_to_recordset(p_receipts) AS r(id bigint, succeeded_at timestamptz)
          WHERE t.id = ANY (v_tokens) AND t.id = r.id
            AND (t.confirmed_at IS NULL OR r.succeeded_at > coalesce(t.succeeded_at, '-infinity'))
@@ -188,7 +203,8 @@ BEGIN
       FROM deadletters_recovery_tokens t
      CROSS JOIN LATERAL (
            SELECT l.current_item_id,
-                  NOT failed.is_later AND l.edited_version IS NOT DISTINCT FROM t.edited_version AS closes_letter,
+                  NOT failed.is_later AND l.edited_version IS NOT DISTINCT FROM t.edited_version
+                      AND NOT deadletters_predates_reopening(t.issued_at, l.reopened_at) AS closes_letter,
                   NOT failed.is_later OR t.failed_at IS NULL AS has_succeeded
              FROM wh_dead_letters l, deadletters_failed_after(t, l.origin IS NULL) AS failed(is_later)
             WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) r
@@ -241,6 +257,9 @@ BEGIN
     END IF;
     SELECT * INTO v_token FROM deadletters_get_token(v_id, p_cycle);
     UPDATE deadletters_recovery_tokens SET sent_at = p_now WHERE id = v_token.id AND sent_at IS NULL;
+    IF deadletters_predates_reopening(v_token.issued_at, v_letter.reopened_at) THEN
+        RETURN;
+    END IF;
 
     IF v_letter.edited_version IS DISTINCT FROM v_token.edited_version OR deadletters_failed_after(v_token, true) THEN
         PERFORM deadletters_apply_event(ARRAY[v_id], 'hold', p_now, 'inspect');

@@ -48,6 +48,11 @@ BEGIN
            SELECT 'done_before', 'An earlier attempt ended without an error. Recovering the letter may repeat its work.', NULL, NULL
             WHERE t.has_succeeded OR l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
            UNION ALL
+           SELECT 'workflow', 'Celery has continued the workflow, so a recovery runs this task without the later steps. '
+                              'A worker without Deadletters 0.2.0 or later would repeat them.', NULL, NULL
+            WHERE l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
+              AND l.origin ? 'linked_tasks' AND strpos(l.metadata ->> 'headers', '"deadletters-workflow-sent"') > 0
+           UNION ALL
            SELECT 'in_flight', 'An earlier recovery was sent, and its outcome is unknown. The work may already have been done.',
                   t.awaited_since, NULL
             WHERE t.awaited_since IS NOT NULL) w

@@ -106,7 +106,11 @@ def _describe_route(source: str, destination: str | None) -> str:
 
 def _describe_triage(letter: DeadLetter, user: Any) -> dict[str, Any]:
     """Return a letter's status, and the actions without input that the user can apply to it."""
-    actions = [action for action in get_buttons(letter) if not action.fields and action.is_permitted(user, letter)]
+    actions = [
+        action
+        for action in get_buttons(letter)
+        if not (action.fields or action.needs_reason) and action.is_permitted(user, letter)
+    ]
     return {
         "status": _Status(letter.recovery_status, _get_status_note(letter), letter.owner),
         "can_recover": ACTIONS["recover"].applies_to(letter) and ACTIONS["recover"].is_permitted(user, letter),

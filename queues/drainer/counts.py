@@ -26,8 +26,8 @@ def watch_logging(delivery: Delivery) -> None:
     _running.set(delivery)
 
 
-def _note_error(_record: logging.LogRecord) -> None:
-    if delivery := _running.get():
+def _note_error(record: logging.LogRecord) -> None:
+    if record.levelno >= logging.ERROR and (delivery := _running.get()):
         delivery.has_logged_error = True
 
 

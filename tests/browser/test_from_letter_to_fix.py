@@ -110,5 +110,5 @@ def test_task_gets_a_subject_and_is_debugged_tested_fixed_and_recovered(host, pa
 
     page.reload()
     page.get_by_role("button", name="Recover", exact=True).click()
-    expect(page.get_by_text("The task succeeded").first).to_be_visible(timeout=TIMEOUT_SECONDS * 1000)
+    expect(page.get_by_text("The task returned without an error").first).to_be_visible(timeout=TIMEOUT_SECONDS * 1000)
     assert host.query("SELECT recovery_status FROM wh_dead_letters") == [(RecoveryStatus.RECOVERED,)]

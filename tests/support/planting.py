@@ -19,6 +19,7 @@ from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.connectors import ImportedMessage
 from deadletters.connectors.importing.jsonlines import read_batches
 from deadletters.connectors.importing.storage import store_messages
+from deadletters.core.transitions import recover
 from deadletters.models import DeadLetter
 from queues import append_event, attribute, detail, handles, projects, publish, send
 from queues.core.payloads import PayloadLimits
@@ -29,7 +30,7 @@ from queues.transports.incoming import IncomingMessage
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.draining import drain
 from tests.support.factories import create_letter
-from tests.support.protocol import RemoteWorker, failure
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
 
 MARK = "zq7" * 4
 """The start of every secret. The rest of a secret says where it was planted."""
@@ -187,6 +188,10 @@ def plant_in_remote_source() -> None:
     )
     record = failure(**build_record("remote"), worker=build_url("reporter"), warnings=[build_url("remotewarning")])
     assert worker.send(record) == ["stored"]
+    recover(worker.fail(body=json.dumps(build_document("recovered"))).pk, "ann")
+    [recovery] = worker.claim()
+    logged = f"{build_url('logged')} rejected {MARK}recoveredpin"
+    worker.send(acknowledgement(recovery), receipt(recovery["token"], logged_warning=logged))
 
 
 def plant_with_sql() -> None:

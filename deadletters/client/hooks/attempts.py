@@ -92,6 +92,8 @@ class Outcome:
     has_returned: bool = False
     error_classes: tuple[str, ...] = ()
     """The result of `list_error_classes` for the exception of a failure."""
+    logged_warning: str = ""
+    """The first warning or error that a recovered task logged before it returned."""
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
@@ -141,7 +143,8 @@ class Attempt:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
         keeps_records = self.fails_on_logged_error or self.recovery is not None
-        previous_errors = current_errors.set(CaughtErrors(keeps_records, self.earlier_error, self.excluded_errors))
+        errors = CaughtErrors(keeps_records, self.earlier_error, self.excluded_errors, self.recovery is not None)
+        previous_errors = current_errors.set(errors)
         try:
             yield
         finally:
@@ -201,9 +204,8 @@ class ObservedTrace:
             return result if result[0] else TraceResult(result, Outcome(states.RETRY))
         if outcome.state in (states.SUCCESS, states.RETRY):
             journal.mark(self.attempt.slot, journal.SUCCEEDED if outcome.state == states.SUCCESS else journal.RETRIED)
-        return (
-            result if outcome.state == states.SUCCESS and not outcome.has_logged_error else TraceResult(result, outcome)
-        )
+        is_plain = outcome.state == states.SUCCESS and not (outcome.has_logged_error or outcome.logged_warning)
+        return result if is_plain else TraceResult(result, outcome)
 
 
 def take_outcome(error: BaseException, directory: str, task_id: str, pid: int | None) -> Outcome | None:
@@ -246,7 +248,9 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
             errors.task = None
             if (errors.has_logged or errors.chosen) and attempt.outcome.state in (states.SUCCESS, states.IGNORED):
                 attempt.outcome = _find_caught_outcome(attempt, errors, attempt.outcome.state)
-            errors.first = errors.chosen = None  # Their frames keep the task's variables alive.
+            if errors.warning and attempt.outcome.state == states.SUCCESS:
+                attempt.outcome = replace(attempt.outcome, logged_warning=errors.format_warning())
+            errors.first = errors.chosen = errors.warning = None  # Their frames keep the task's variables alive.
 
 
 def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_: Any) -> None:

@@ -44,12 +44,7 @@ class CaughtError:
         return self.record is None, self.error is not None
 
     def format_message(self) -> str:
-        if self.record is None:
-            return self.text
-        try:  # By now the application's filters have redacted the record, and a handler has usually formatted it.
-            return safe_str(vars(self.record).get("message") or self.record.getMessage())
-        except Exception as error:
-            return f"{safe_str(self.record.msg)} {unprintable(self.record.args, error)}"
+        return self.text if self.record is None else _format_record(self.record)
 
     def get_exception(self) -> BaseException:
         if self.error is not None:
@@ -71,19 +66,24 @@ class CaughtErrors:
         keeps_records: Whether a logged error can become a letter. Otherwise it only sets `has_logged`.
         earlier_error: See `Attempt`.
         excluded_errors: See `Attempt`. They are passed over here, so that they cannot displace another error.
+        keeps_warning: Whether to keep the first record of level WARNING or above, in `warning`.
         task: The task, for as long as it runs.
     """
 
     keeps_records: bool
     earlier_error: BaseException | None
     excluded_errors: frozenset[str] = frozenset()
+    keeps_warning: bool = False
     task: Task | None = None
+    warning: logging.LogRecord | None = None
     has_logged: bool = False
     first: CaughtError | None = None
     chosen: CaughtError | None = None
 
     def add_record(self, record: logging.LogRecord) -> None:
-        if self.has_logged and not self.keeps_records:
+        if self.keeps_warning and self.warning is None and _is_own_code(self.task, _get_stack()):
+            self.warning = record
+        if record.levelno < logging.ERROR or (self.has_logged and not self.keeps_records):
             return
         stack = _get_stack()
         if not _is_own_code(self.task, stack):
@@ -94,6 +94,11 @@ class CaughtErrors:
         error = next((value for value in values if issubclass(type(value), BaseException)), self.get_handled_error())
         if self.keeps_records and not self.is_excluded(error):
             self.add(error, stack, record=record)
+
+    def format_warning(self) -> str:
+        if self.warning is None:
+            return ""
+        return excerpt(_format_record(self.warning) or safe_str(self.warning.levelname), _MAX_MESSAGE_LENGTH)
 
     def get_handled_error(self) -> BaseException | None:
         return None if sys.exception() is self.earlier_error else sys.exception()
@@ -145,6 +150,13 @@ def _add_record(record: logging.LogRecord) -> None:
 
 
 RecordFactory.listeners.append(_add_record)
+
+
+def _format_record(record: logging.LogRecord) -> str:
+    try:  # By now the application's filters have redacted the record, and a handler has usually formatted it.
+        return safe_str(vars(record).get("message") or record.getMessage())
+    except Exception as error:
+        return f"{safe_str(record.msg)} {unprintable(record.args, error)}"
 
 
 def _get_module(frame: FrameType) -> str:

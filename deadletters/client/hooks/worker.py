@@ -439,7 +439,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     is_rejected=is_rejected and not self.acknowledged,
                 )
             elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
-                capture.add_receipt(task_name=self.type, token=self.recovery.token)
+                capture.add_receipt(
+                    task_name=self.type, token=self.recovery.token, logged_warning=outcome.logged_warning
+                )
             if outcome.state == states.SUCCESS and self.follows_delivery:
                 capture.add_success(str(self.id))
         self.end_delivery(outcome.state)

@@ -26,7 +26,7 @@ from deadletters.common.stack_traces.python import starts_with_summary
 from deadletters.common.text import MASK, escape_controls
 
 EXIT_CODES = {"succeeded": 0, "failed_same": 1, "failed_differently": 3}
-EXIT_HELP = "exits with 0 if it succeeds, 1 if it fails in the same way and 3 if it fails differently"
+EXIT_HELP = "exits with 0 if it returns, 1 if it fails in the same way and 3 if it fails differently"
 HELP = f"run the Celery task of an exported letter here, without a rollback; {EXIT_HELP}"
 
 _COMPARED_WORDS = 100
@@ -43,7 +43,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--payload", metavar="FILE", help="use this download of the unmasked payload")
     parser.add_argument("--allow-pickle", action="store_true", help="unpickle the payload, which can run any code")
     parser.add_argument("--by-position", action="store_true", help="ignore the stored names of a task's arguments")
-    parser.add_argument("--accept-logged-errors", action="store_true", help="let a task succeed if it logs an error")
+    parser.add_argument("--accept-logged-errors", action="store_true", help="do not count a logged error as a failure")
 
 
 def get_task_options(options: Namespace) -> dict[str, bool]:
@@ -89,7 +89,7 @@ def run_replay(
 
     summary, original = (text.partition("\n")[0] for text in (error or "", export.error))
     if error is None:
-        verdict, text = "succeeded", "Succeeded."
+        verdict, text = "succeeded", "Returned without an error."
     elif is_same_failure(error, export.error):
         verdict, text = "failed_same", f"Failed in the same way: {summary}"
     else:

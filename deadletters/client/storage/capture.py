@@ -273,10 +273,11 @@ class Capture:
             log.warning("The arguments of a failed task cannot be described (%s).", type(error).__name__)
         return {}
 
-    def add_receipt(self, *, task_name: str, token: str) -> None:
-        """Record that a recovered task has succeeded."""
+    def add_receipt(self, *, task_name: str, token: str, logged_warning: str = "") -> None:
+        """Record that a recovered task has returned without an error."""
         now = datetime.now(UTC).isoformat()
-        self.spool.add({"kind": "receipt", "token": token, "type": task_name, "succeeded_at": now})
+        record = {"kind": "receipt", "token": token, "type": task_name, "succeeded_at": now}
+        self.spool.add({**record, "logged_warning": logged_warning} if logged_warning else record)
         self.wakeup.set()
 
     def add_refusal(self, *, task_name: str, token: str, code: str, text: str) -> None:

@@ -92,10 +92,12 @@ def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
         case "failure":
             return _parse_failure(record)
         case "receipt":
-            values = read_fields(record, {"token": str, "type": str, "succeeded_at": str}, required=("token",))
+            types = {"token": str, "type": str, "succeeded_at": str, "logged_warning": str}
+            values = read_fields(record, types, required=("token",))
             return Receipt(
                 token=values["token"],
                 type=values.get("type", ""),
+                logged_warning=values.get("logged_warning", ""),
                 succeeded_at=_read_utc_time(values, "succeeded_at"),
             )
         case "refusal":

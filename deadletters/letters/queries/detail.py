@@ -9,7 +9,7 @@ from typing import Any, cast
 from uuid import UUID
 
 from django.contrib.postgres.fields import ArrayField
-from django.db.models import Func, Q, TextField
+from django.db.models import F, Func, OuterRef, Q, Subquery, TextField
 from django.db.models.fields.json import KT
 from django.db.models.functions import Left
 
@@ -30,6 +30,7 @@ from deadletters.models import (
     OperatorAction,
     RecoveryItem,
     RecoveryStatus,
+    RecoveryToken,
 )
 from deadletters.payloads.letters import mask_letter, with_contents
 from queues.core.messages import as_uuid, stream_uuid
@@ -66,11 +67,16 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     letters = with_contents(DeadLetter.objects.annotate(stream_name=Left(KT("metadata__stream"), MAX_TEXT_LENGTH)))
     letters = letters.annotate(is_expected=Q(failure_detail__contains={"detail": {EXPECTED_KEY: True}}))
     letters = letters.annotate(manual_links=MANUAL_LINKS)
+    # "+ 0" keeps the planner from scanning the primary key backwards instead of using the letter's index.
+    receipts = RecoveryToken.objects.filter(dead_letter=OuterRef("pk"), confirmed_at__isnull=False)
+    latest_receipt = receipts.order_by((F("pk") + 0).desc())[:1]
+    letters = letters.annotate(logged_warning=Subquery(latest_receipt.values("logged_warning")))
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)
     letter.masked_view = mask_letter(copy(letter))  # The copy keeps the original error.
     letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
+    letter.logged_warning = letter.masked_view.secrets.hide(letter.logged_warning or "")
     if letter.refusal:
         letter.refused_token.refusal_text = letter.masked_view.secrets.hide(letter.refusal)
     return cast(DeadLetter, letter)

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError
-from django.db.models import Q, QuerySet, TextChoices, UUIDField, Value
+from django.db.models import Exists, OuterRef, Q, QuerySet, TextChoices, UUIDField, Value
 from django.db.models.functions import Coalesce, Left
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -35,7 +35,9 @@ from deadletters.models import (
     GroupAlias,
     GroupFingerprint,
     LetterSearchEntry,
+    RecoveryItem,
     RecoveryStatus,
+    RecoveryToken,
 )
 from deadletters.models.letters import EARLIEST_TIME, OWN_STREAM_ID, OWNER_PREFIX, TYPE_PREFIX
 from deadletters.subjects.queries import get_subject_key
@@ -310,6 +312,18 @@ def _match_streams(stream_ids: Sequence[UUID]) -> Q:
     return Q(stream_id__in=stream_ids) | Q(pk__in=letter_ids)
 
 
+def _match_warned(run_id: UUID | None) -> Q:
+    """Match the letters that logged a warning when a run recovered them, and that have no later receipt."""
+    if not run_id:
+        return Q()
+    items = RecoveryItem.objects.filter(run_id=run_id)
+    tokens = RecoveryToken.objects.filter(item_id__in=items.values("pk"), logged_warning__isnull=False)
+    later = RecoveryToken.objects.filter(
+        dead_letter=OuterRef("dead_letter"), pk__gt=OuterRef("pk"), confirmed_at__isnull=False
+    )
+    return Q(pk__in=tokens.exclude(Exists(later)).values("dead_letter"))
+
+
 def _apply_indexed_filters(
     filters: LetterFilter, now: datetime, *, include_recovered: bool = True
 ) -> Sequence[QuerySet[DeadLetter]]:
@@ -325,7 +339,9 @@ def _apply_indexed_filters(
         "dead_lettered_at__gte": since or EARLIEST_TIME,
         "dead_lettered_at__lt": until,
     }
-    letters: QuerySet[DeadLetter] = DeadLetter.objects.filter(_match_streams(filters.stream_ids))
+    letters: QuerySet[DeadLetter] = DeadLetter.objects.filter(
+        _match_streams(filters.stream_ids), _match_warned(filters.warned_run_id)
+    )
     letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
     if not (filters.status or include_recovered):
         letters = letters.exclude(recovery_status__in=[RecoveryStatus.RECOVERED, RecoveryStatus.REDELIVERED])

@@ -7,6 +7,7 @@ from itertools import groupby
 from uuid import UUID
 
 from django.db.models import DateTimeField, ExpressionWrapper, F, OuterRef, Q
+from django.db.models.functions import Coalesce
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -107,6 +108,9 @@ def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
     for occurrence in occurrences.order_by("-number")[: PAGE_SIZE + 1]:
         occurrence.error_text = secrets.hide(occurrence.error_text or "")
         events += _build_occurrence_events(letter, occurrence, occurrence.run_id)
+    if letter.reopened_at:
+        earlier = {(event.kind, event.at): event for event in _build_earlier_recoveries(letter, secrets)}
+        events = [*(event for event in events if (event.kind, event.at) not in earlier), *earlier.values()]
     for note in notes.order_by("-written_at", "-id")[:MAX_EVENTS]:
         events.append(Event(at=note.written_at, kind="note", title=_("Note"), text=note.text, by=note.author))
     events += _build_action_events(actions.exclude(action="note").order_by("-at", "-id")[:MAX_EVENTS])
@@ -223,10 +227,7 @@ def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id:
 
     outcome = occurrence.outcome
     if outcome == RecoveryOutcome.RECOVERED and occurrence.recovery_ended_at:
-        title = (
-            _("Recovered: the task succeeded") if letter.is_celery_task else _("Recovered: the message was processed")
-        )
-        yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=title)
+        yield Event(at=occurrence.recovery_ended_at, kind="recovered", title=_get_recovered_title(letter))
     if outcome == RecoveryOutcome.REDELIVERED and occurrence.recovery_ended_at:
         yield Event(at=occurrence.recovery_ended_at, kind="sent", title=str(RecoveryOutcome.REDELIVERED.label))
     if occurrence.recovery_sent_at:
@@ -241,6 +242,31 @@ def _build_occurrence_events(letter: DeadLetter, occurrence: Occurrence, run_id:
             by=occurrence.recovery_actor or "",
             run=run_id,
         )
+
+
+def _build_earlier_recoveries(letter: DeadLetter, secrets: Secrets) -> Iterator[Event]:
+    """Read the recoveries before a reopening from their tokens, because an occurrence keeps only its latest one."""
+    items = RecoveryItem.objects.filter(pk=OuterRef("item_id"))
+    requests = OperatorAction.objects.filter(
+        dead_letter_id=letter.pk, action="recover", at__range=(OuterRef("issued_at"), OuterRef("confirmed_at"))
+    )
+    tokens = letter.tokens.filter(issued_at__lt=letter.reopened_at).annotate(
+        run_id=items.values("run_id"),
+        actor=Coalesce(items.values("run__actor"), requests.order_by("at").values("actor")[:1]),
+    )
+    for token in tokens.order_by("-issued_at")[:MAX_EVENTS]:
+        if token.confirmed_at:
+            text = secrets.hide(token.logged_warning or "")
+            yield Event(at=token.confirmed_at, kind="recovered", title=_get_recovered_title(letter), text=text)
+            yield Event(
+                at=token.issued_at, kind="sent", title=_("Recovery sent"), by=token.actor or "", run=token.run_id
+            )
+
+
+def _get_recovered_title(letter: DeadLetter) -> str:
+    if letter.is_celery_task:
+        return _("Recovered: the task returned without an error")
+    return _("Recovered: the message was handled without an error")
 
 
 def _build_action_events(actions: Iterable[OperatorAction]) -> Iterator[Event]:

@@ -18,7 +18,6 @@ from deadletters.common.text import make_storable
 from deadletters.connectors.remote.claims import withdraw_unclaimed
 from deadletters.connectors.remote.services import revoke_tokens
 from deadletters.core.exceptions import field_error
-from deadletters.core.labels import get_label
 from deadletters.core.rights import get_allowed_sources
 from deadletters.filters.selection import Letters, Matching
 from deadletters.letters.actions import BULK_ACTIONS, TRIAGE_COLUMNS
@@ -92,6 +91,7 @@ def bulk_triage(
     letter_ids = sorted(set(ids))
     actor = authorize_selection(user, rule.permission, DeadLetter.objects.filter(pk__in=letter_ids))
     sources = get_allowed_sources(user, rule.permission)
+    rule.check_reason(reason)
     changes = changes or {}
     note = clean_note(changes.get("text", "")) if action == "note" else ""
     values = LetterTriageForm({name: changes.get(name) for name in rule.fields}, reason=reason).get_values()
@@ -112,13 +112,15 @@ def bulk_triage(
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
             selected = DeadLetter.objects.filter(pk__in=batch)
             left_out = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
-            letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS))
-            allowed = [letter for letter in letters if not rule.get_blocking_status(letter)]
+            letters = list(
+                selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.restriction_columns)
+            )
+            allowed = [letter for letter in letters if not rule.get_obstacle(letter)]
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]
             changed = _add_notes(allowed, note, actor, reason) if note else save_values(allowed, values, actor, reason)
         changed_ids.extend(changed)
-        skipped += Counter(get_label(status) for status in map(rule.get_blocking_status, letters) if status)
+        skipped += Counter(filter(None, map(rule.get_obstacle, letters)))
         skipped += Counter(
             {_("with warnings"): len(refused), _("of sources that your permission does not cover"): left_out}
         )

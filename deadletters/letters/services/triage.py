@@ -23,8 +23,9 @@ from deadletters.core.transitions import RecoverResult
 from deadletters.core.wakeups import wake_scheduler
 from deadletters.letters.actions import ACTIONS, TRIAGE_ACTIONS, TRIAGE_COLUMNS, Action, get_differences
 from deadletters.letters.forms import LetterTriageForm
+from deadletters.letters.reopening import mark_done_before
 from deadletters.letters.services.changes import ChangeSet
-from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, Event
+from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, Event, get_statuses
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
 from deadletters.policies.decisions import apply_policies
 from queues import wakeups
@@ -39,6 +40,7 @@ _ACTION_BY_DISPOSITION: Mapping[object, str] = {
 }
 """The first action in the table that sets each disposition."""
 _EVENT_BY_STATUS = {OPEN: Event.RELEASE, HELD: Event.HOLD, GIVEN_UP: Event.GIVE_UP}
+_REOPENABLE = get_statuses(Event.REOPEN)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -198,6 +200,7 @@ def change_letter(
     values = LetterTriageForm(entered, instance=letter, reason=reason).get_values()
     for each in requested.values():
         each.check_status(letter)
+        each.check_reason(reason)
         values |= each.get_values()
     if find_refused_retries([letter], values):
         message = _("The scheduler does not send a letter that has warnings. Read them, and recover it yourself:")
@@ -233,7 +236,7 @@ def save_values(
     for letter in letters:
         if differences := get_differences(letter, values):
             changes[letter.pk] = ChangeSet.compare(letter, differences)
-            is_reopened = "recovery_status" in differences and letter.recovery_status in ACTIONS["reopen"].statuses
+            is_reopened = "recovery_status" in differences and letter.recovery_status in _REOPENABLE
             ids_by_columns[tuple(differences), is_reopened].append(letter.pk)
 
     for (columns, is_reopened), ids in ids_by_columns.items():
@@ -242,6 +245,7 @@ def save_values(
             updates |= _get_decision_columns(values, is_reopened=is_reopened)
         if is_reopened:
             _copy_group_holds(ids)
+            mark_done_before(ids)
         DeadLetter.objects.filter(pk__in=ids).update(**updates, row_version=F("row_version") + 1)
         if updates.get("recovery_status") == RecoveryStatus.PERMANENTLY_FAILED:
             transitions.unblock_streams(ids)
@@ -263,7 +267,9 @@ def _get_decision_columns(values: Mapping[str, Any], *, is_reopened: bool) -> di
         columns["decided_at"] = Now()
     if "recovery_status" in values:
         columns["last_event"] = Event.REOPEN if is_reopened else _EVENT_BY_STATUS[values["recovery_status"]]
-    if not is_reopened:
+    if is_reopened:
+        columns["recovered_at"] = None
+    if not is_reopened or disposition == Disposition.HOLD_INDEFINITELY:
         columns["held_by_group"] = None  # The decision replaces a hold from the letter's group.
     return columns
 

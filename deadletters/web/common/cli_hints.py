@@ -61,6 +61,7 @@ def for_letter(request: HttpRequest, letter: DeadLetter) -> Sequence[str]:
             for action in get_buttons(letter)
             if not action.fields
         },
+        "reopen_recovered": [build_command("reopen-recovered", letter_id, comment=PLACEHOLDER)],
         "assign": [build_command("triage", letter_id, owner=PLACEHOLDER, comment=PLACEHOLDER)],
         "note": [build_command("note", letter_id, text=PLACEHOLDER)],
         "edit": [

@@ -145,6 +145,7 @@ class TriageActionForm(LetterActionForm):
         initial = {"decision": action.name, **{name: getattr(letter, name) for name in action.fields}}
         super().__init__(letter, data, initial=initial, auto_id=f"{action.name}_%s")
         self.fields = {name: LetterTriageForm.copy_field(name) for name in action.fields} | self.fields
+        self.fields["reason"].required = action.needs_reason
 
     @property
     def url(self) -> str:

@@ -38,7 +38,9 @@ from deadletters.web.letters.detail import (
 )
 
 RECOVER_MESSAGES = {
-    RecoverResult.SENT: gettext_lazy("Recovery started. The letter is Recovered once its success is confirmed."),
+    RecoverResult.SENT: gettext_lazy(
+        "Recovery started. The letter is Recovered once its code returns without an error."
+    ),
     RecoverResult.RECOVERING: gettext_lazy("Not sent: %(by)s already started a recovery at %(at)s."),
     RecoverResult.RECOVERED: gettext_lazy("Not sent: %(by)s already recovered this letter at %(at)s."),
     RecoverResult.GIVEN_UP: gettext_lazy("Not sent: the letter was given up. Reopen it first."),

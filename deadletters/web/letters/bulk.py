@@ -99,6 +99,7 @@ class ConfirmationForm(ActionForm):
         self.applicable = sum(map(action.applies_to, letters))
         super().__init__(data, initial={"digest": get_action_digest(action, letters), "count": self.applicable})
         self.fields = {name: LetterTriageForm.copy_field(name) for name in action.fields} | self.fields
+        self.fields["reason"].required = action.needs_reason
         del self.fields["reason" if action.name == "note" else "text"]
         if self.applicable > bulk.CONFIRM_ABOVE:
             self.fields["typed_count"].label = _("Type %(count)s to confirm") % {"count": self.applicable}
@@ -182,7 +183,8 @@ def apply(request: HttpRequest) -> HttpResponse:
 
 def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
     letters = DeadLetter.objects.filter(pk__in=selection.permitted_ids).order_by("pk")
-    return list((letters.locked() if lock else letters).only(*STATE_COLUMNS, *TRIAGE_COLUMNS))
+    columns = (*STATE_COLUMNS, *TRIAGE_COLUMNS, *selection.cleaned_data["action"].restriction_columns)
+    return list((letters.locked() if lock else letters).only(*columns))
 
 
 def _get_return_url(selection: SelectionForm) -> str:
@@ -195,6 +197,8 @@ def _render_confirmation(
     action = selection.cleaned_data["action"]
     filters = selection.selection.filters if isinstance(selection.selection, Matching) else None
     label = _("Add a note to") if action.name == "note" else action.label
+    in_status = (letter for letter in letters if not action.get_blocking_status(letter))
+    restrictions = Counter(filter(None, map(action.get_obstacle, in_status)))
     context = {
         "selection": selection,
         "form": form,
@@ -204,7 +208,8 @@ def _render_confirmation(
         "growth": measure_growth(request, selection.selection),
         "filter_objects": get_filter_objects(filters) if filters else None,
         "total": len(letters),
-        "skipped": len(letters) - form.applicable,
+        "skipped": len(letters) - form.applicable - restrictions.total(),
+        "restrictions": restrictions.most_common(),
         "statuses": dict(Counter(letter.recovery_status for letter in letters)),
         "rows": get_newest_rows(selection.permitted_ids, SAMPLE_SIZE),
         "now": timezone.now(),

@@ -111,7 +111,7 @@ def render_letter(
     context = _get_context(request, letter) | extra
     if triage_form:
         action = triage_form.action
-        if action.name in context["triage_forms"] and (action.fields or action.is_destructive):
+        if action.name in context["triage_forms"] and (action.fields or action.is_destructive or action.needs_reason):
             context["triage_forms"][action.name] = triage_form
         else:
             context["rejected_form"] = triage_form

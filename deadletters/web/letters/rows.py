@@ -30,7 +30,10 @@ from deadletters.web.common.http import get_referring_page, wants_fragment
 from deadletters.web.common.params import allow_params
 from deadletters.web.letters.actions import describe_recovery, describe_triage
 
-ROW_ACTIONS = ["recover", *(name for name, action in TRIAGE_ACTIONS.items() if not action.fields)]
+ROW_ACTIONS = [
+    "recover",
+    *(name for name, action in TRIAGE_ACTIONS.items() if not (action.fields or action.needs_reason)),
+]
 
 
 class RowActionForm(VersionedActionForm):

@@ -30,10 +30,10 @@ PRESET_LABELS = {
     "wait": _("When the error clears"),
 }
 PRESET_DESCRIPTIONS = {
-    "standard": _("Try 5 letters first, then send more as they succeed. Stop if too many fail."),
+    "standard": _("Try 5 letters first, then send more as they are recovered. Stop if too many fail."),
     "careful": _("Try 1 letter first, then send at most 5 per second. Stop sooner if letters fail."),
     "fast": _("Try 5 letters first, then send all the others. Stop if too many fail."),
-    "wait": _("Try 1 letter at a time, for up to %(duration)s. When one succeeds, continue at the standard pace."),
+    "wait": _("Try 1 letter at a time, for up to %(duration)s. When one is recovered, continue at the standard pace."),
 }
 
 

@@ -23,11 +23,12 @@ from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field, error_message
 from deadletters.core.rights import get_allowed_sources
-from deadletters.filters import ItemFilter, RunFilter
+from deadletters.filters import ItemFilter, LetterFilter, RunFilter
 from deadletters.filters.selection import Matching, get_scope_fingerprint, parse_scope
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters.queries import listing, timeline
-from deadletters.models import FailureGroup, RecoveryRun, RunKind, RunState
+from deadletters.letters.queries.counts import count_letters
+from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, scheduler, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
@@ -305,6 +306,9 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         letters = listing.get_summaries(item.dead_letter_id for item in items.rows)
         context["items"] = [(item, letters.get(item.dead_letter_id)) for item in items.rows]
         context["next_cursor"] = items.next
+    if progress.counts.get(ItemState.RECOVERED):
+        warned = LetterFilter(status="recovered", warned_in=str(run.pk))
+        context |= {"warned": count_letters(warned, now=now), "warned_query": warned.query()}
     if progress.failed:
         context["errors"] = runs.count_errors(run.pk)
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:

@@ -4,6 +4,7 @@ import pytest
 from celery import signature
 
 from deadletters.letters import services
+from deadletters.letters.queries.detail import get_letter
 from deadletters.models import DeadLetter, RecoveryStatus
 from tests.support.factories import create_user
 from tests.support.workers import eventually
@@ -44,3 +45,34 @@ def test_a_workflow_continues_once_however_later_recoveries_end(deploy, setup):
     starts = [record for record in deployment.ledger.read() if record["event"] == "started"]
     assert sorted(start["id"] for start in starts if start["id"] in links) == ["link", "link_error"]
     assert {start["eta"][:4] for start in starts if start["id"] == "mail" and not start["retries"]} == {"2020"}
+
+
+@pytest.mark.slow
+def test_a_task_that_only_logged_a_warning_runs_again_after_reopening(deploy):
+    deployment = deploy(Setup("prefork", backend="redis"), CELERY_WORKER_DEDUPLICATE_SUCCESSFUL_TASKS=True)
+    user = create_user("lea", "Leads")
+    deployment.wait_until_ready()
+    (deployment.directory / "raises").touch()
+    deployment.call("send_task", "catch_late", "mail", {"link": signature("errback", task_id="link")})
+    eventually(DeadLetter.objects.exists, "the failure is imported")
+    letter = DeadLetter.objects.get()
+
+    def recover():
+        services.recover(dead_letter_id=letter.pk, user=user, acknowledge_warnings=True)
+        deployment.call("publish_recoveries")
+        eventually(DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED).exists, "the task returns")
+        return get_letter(letter.pk).logged_warning
+
+    (deployment.directory / "locked").touch()
+    assert recover() == "The mailbox is locked"
+    services.change_letter(dead_letter_id=letter.pk, user=user, action="reopen_recovered", reason="Stale lock")
+    assert len(letter.get_warnings()) == 2  # About the work, and about the workflow.
+    (deployment.directory / "locked").unlink()
+    deployment.fix()
+    assert recover() == ""
+
+    deployment.call("send_marker", "marker")
+    eventually(lambda: DeadLetter.objects.count() == 2, "the worker has taken all earlier tasks")
+    deployment.stop_worker()
+    starts = [record["id"] for record in deployment.ledger.read() if record["event"] == "started"]
+    assert (starts.count("mail"), starts.count("link")) == (3, 1)

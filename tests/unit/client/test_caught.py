@@ -93,6 +93,26 @@ def test_a_caught_error_is_described_as_if_the_task_had_raised_it(run, handle):
     assert (outcome.failure.message, outcome.warnings) == ("ConnectionError: SMTP is down", (CAUGHT_WARNING,))
 
 
+def test_only_a_recovery_reports_its_first_warning(run):
+    def task():
+        log.info("Started")
+        log.warning("Lock %s is taken", 7)
+        log.warning("Skipped")
+
+    outcome = run(task, recovery=Recovery("token", "id"))
+
+    assert (outcome.state, outcome.has_logged_error, outcome.logged_warning) == ("SUCCESS", False, "Lock 7 is taken")
+    assert run(task) is None
+
+
+def test_a_recovery_reports_an_error_that_is_not_its_failure(run):
+    assert run(send, recovery=Recovery("token", "id"), excluded=[ConnectionError]).logged_warning == "Not sent"
+
+
+def test_a_warning_of_a_hook_is_not_reported(run):
+    assert run(lambda: None, recovery=Recovery("token", "id"), on_success=lambda *_: log.warning("Slow")) is None
+
+
 def test_the_last_error_with_an_exception_is_the_failure(run):
     def task():
         log.error("Cache %s", "missed", exc_info=KeyError())

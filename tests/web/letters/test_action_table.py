@@ -34,12 +34,14 @@ INPUT = {
     "assign": {"owner": "vera"},
     "mute": {"muted_until_generation": "build-10"},
     "note": {"text": "Called the bank"},
+    "reopen_recovered": {"reason": "because"},
     "reveal": {"field": "bytes"},
 }
 API_NAMES = {"muted_until_generation": "muted_until_build"}
 COMMANDS = {
     "note": ["note", "--text=Called the bank"],
     "edit": ["edit", "--restore=1", "--comment=because"],
+    "reopen_recovered": ["reopen-recovered", "--comment=because"],
     "purge": ["purge", "--yes", "--comment=because"],
 }
 PAGE_URLS = {
@@ -110,7 +112,7 @@ def cli(name, letter, _root):
 
 INTERFACES = {
     letter_page: ACTIONS,
-    row: ["recover", *(name for name, action in TRIAGE_ACTIONS.items() if not action.fields)],
+    row: ["recover", *(name for name, action in TRIAGE_ACTIONS.items() if not (action.fields or action.needs_reason))],
     bulk: BULK_ACTIONS,
     admin: TRIAGE_ACTIONS,
     api: ["recover", *BULK_ACTIONS],
@@ -136,6 +138,8 @@ def create_letter_in(status):
         operator_disposition=DISPOSITIONS.get(status, Disposition.NONE),
         recovered_at=letter.dead_lettered_at,
     )
+    if status == RecoveryStatus.RECOVERED:  # Only an imported letter can be reopened.
+        DeadLetter.objects.update(source_table="billing", origin={}, destination="default")
     return DeadLetter.objects.get()
 
 

@@ -220,10 +220,10 @@ def exit_after_write(message):
 @pytest.mark.parametrize(
     ("function", "options", "output"),
     [
-        (use_autocommit, {"atomic": False}, "Succeeded"),
+        (use_autocommit, {"atomic": False}, "Returned without an error"),
         (use_autocommit, {}, "TransactionManagementError"),
         (write_durably, {}, "durable"),
-        (write_in_thread, {"atomic": False}, "Succeeded"),
+        (write_in_thread, {"atomic": False}, "Returned without an error"),
         (commit, {"atomic": False}, "TransactionManagementError"),
         (commit_in_script, {"atomic": False}, "Failed"),
         (commit_through_driver, {}, "cannot commit"),

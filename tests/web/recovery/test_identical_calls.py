@@ -413,6 +413,8 @@ def test_a_closed_duplicate_links_to_the_letter_that_ran_until_it_is_reopened(pa
     triage(older, "reopen")
     older.refresh_from_db()
     assert (older.duplicate_of, older.recovered_at) == (None, None)
+    assert older.reopened_at
+    assert older.get_warnings()
 
 
 @pytest.mark.parametrize("interface", ["api", "command"])

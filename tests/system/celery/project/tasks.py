@@ -119,6 +119,9 @@ def catch(self, *args, reports=False):
     """A test can make it end in other ways, with files."""
     if (DIRECTORY / "dies").exists():
         die()
+    if (DIRECTORY / "locked").exists():
+        get_task_logger(__name__).warning("The mailbox is locked")
+        return
     if (DIRECTORY / "retries").exists() and not self.request.retries:
         raise self.retry(countdown=0, headers={})
     try:
@@ -135,6 +138,7 @@ def catch(self, *args, reports=False):
 
 
 task(catch, bind=True)
+task(catch, bind=True, name="catch_late", acks_late=True)
 task(catch, bind=True, name="mail.send")
 task(catch, bind=True, name="mail.send_late", acks_late=True)
 
