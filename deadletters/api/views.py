@@ -110,7 +110,7 @@ class LetterDetail(Endpoint):
         """Apply an action to a letter, or change its fields. The disposition `none` releases or reopens it.
 
         Each change also needs its own permission, which is `deadletters.triage` except for `retry_now` and
-        `reopen_recovered`. Only the latter reopens a recovered letter, and it needs a `reason`.
+        `reopen_recovered`. Only the latter reopens a recovered letter, and it needs a `comment`.
         """
         reason, version = data.pop("reason", ""), data.pop("row_version", None)
         action = data.pop("action", "")

@@ -37,7 +37,7 @@ INPUT = {
     "reopen_recovered": {"reason": "because"},
     "reveal": {"field": "bytes"},
 }
-API_NAMES = {"muted_until_generation": "muted_until_build"}
+API_NAMES = {"muted_until_generation": "muted_until_build", "reason": "comment"}
 COMMANDS = {
     "note": ["note", "--text=Called the bank"],
     "edit": ["edit", "--restore=1", "--comment=because"],

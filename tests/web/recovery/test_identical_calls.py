@@ -16,6 +16,7 @@ from deadletters.filters.selection import Letters, Matching
 from deadletters.letters import search
 from deadletters.letters import services as letter_services
 from deadletters.letters.actions import ACTIONS
+from deadletters.letters.services import change_letter
 from deadletters.letters.services.edit import save_version
 from deadletters.models import DeadLetter, Occurrence, OperatorAction, RecoveryItem, RecoveryStatus, RunState
 from deadletters.payloads.patches import Patch
@@ -410,7 +411,7 @@ def test_a_closed_duplicate_links_to_the_letter_that_ran_until_it_is_reopened(pa
     response = page.get(older.get_absolute_url())
     assert select(response, f'.letter-state a[href="{newest.get_absolute_url()}"]')
     assert older.origin["call"] not in response.text
-    triage(older, "reopen")
+    change_letter(dead_letter_id=older.pk, user=operator, action="reopen")
     older.refresh_from_db()
     assert (older.duplicate_of, older.recovered_at) == (None, None)
     assert older.reopened_at
