@@ -56,7 +56,7 @@ OWN_STREAM_ID = models.Func("pk", "stream_id", function="deadletters_get_own_str
 class RecoveryStatus(models.IntegerChoices):
     """The recovery state of a dead letter.
 
-    `RECOVERED` means that its message was processed successfully. `REDELIVERED` means only that another system
+    `RECOVERED` means that its code returned without an error. `REDELIVERED` means only that another system
     accepted the message: its consumer has neither confirmed it nor failed again.
     """
 
@@ -559,6 +559,7 @@ class RecoveryToken(models.Model):
         other_letter_id: The first other letter whose message failed with this token.
         confirmed_at: When a receipt arrived.
         succeeded_at: When the message last succeeded, if its receipt said so.
+        logged_warning: The first warning that the consumer logged, if its receipt had one. Not masked.
         refusal_code, refusal_text: Why the message was not sent or not run: a `Cause`, or the consumer's own code.
         refusal_source, refusal_build: The source of the worker that refused, and its build if that is known.
         refusal_parameters: That worker's parameter names, if they would move an argument. A person then has to choose.
@@ -587,6 +588,7 @@ class RecoveryToken(models.Model):
     retry_error = models.TextField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)
+    logged_warning = models.TextField(null=True)
     refusal_code = models.TextField(null=True)
     refusal_text = models.TextField(null=True)
     refusal_source = models.TextField(null=True)
@@ -600,4 +602,9 @@ class RecoveryToken(models.Model):
         db_table = "deadletters_recovery_tokens"
         required_db_vendor = "postgresql"
         default_permissions = ()
-        indexes = [models.Index(name="deadletters_tokens_letter", fields=["dead_letter"])]
+        indexes = [
+            models.Index(name="deadletters_tokens_letter", fields=["dead_letter"]),
+            models.Index(
+                name="deadletters_tokens_warned", fields=["item_id"], condition=Q(logged_warning__isnull=False)
+            ),
+        ]

@@ -100,8 +100,11 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     sent = run.items.filter(state=ItemState.SENT)
     in_flight = sent.exists()
     is_awaited = Q(sent_at__gt=now - MAX_INTERVAL)
-    if now < run.wait_ends_at:  # A probe that is due later is not replaced, but does not prolong the run's wait.
-        is_awaited |= Q(delayed_until__gt=now - MAX_INTERVAL)
+    # A probe that is due later is not replaced, unless it is only scheduled for a time after the run's wait.
+    if now < run.wait_ends_at:
+        is_awaited |= Q(
+            Q(is_retrying=True) | Q(delayed_until__lt=run.wait_ends_at), delayed_until__gt=now - MAX_INTERVAL
+        )
     awaits_probe = sent.filter(is_awaited, is_probe=True).exists()
     store.withdraw_blocked_items(run.pk)
     return_failed_items(run, sent_before=now)

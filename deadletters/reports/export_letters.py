@@ -94,7 +94,7 @@ _BASE_LETTER = Shape(
     dead_lettered_at=Time(),
     first_dead_lettered_at=Time(),
     recovered_at=Time(null=True),
-    duplicate_of=Id(null=True, help_text="If it was given up as a duplicate, the letter whose call succeeded."),
+    duplicate_of=Id(null=True, help_text="If it was given up as a duplicate, the letter whose call was recovered."),
     build=MaskedExcerpt("generation"),
     fingerprint=Text("error_fingerprint", null=True),
     payload_bytes=Integer("envelope_bytes", null=True),
@@ -121,8 +121,8 @@ LETTER_ROW = Shape(
 LETTER_WAIT = Shape(
     "LetterWait",
     code=Choice([decision for decision in Decision if decision.reason], "decision"),
-    reason=Text(lambda wait: str(wait.decision.reason)),
-    way_out=Text(lambda wait: str(wait.decision.way_out), help_text="What ends the wait."),
+    reason=Text(lambda wait: _untranslated(wait.decision.reason)),
+    way_out=Text(lambda wait: _untranslated(wait.decision.way_out), help_text="What ends the wait."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
     error=Masked(help_text="The error after which a recovery is retrying, or an empty string."),
 )
@@ -141,6 +141,7 @@ LETTER = Shape(
     error=Text("contents.error", null=True),
     warnings=List(Masked(), DeadLetter.get_warnings, help_text="Read these before recovering the letter."),
     refusal=Masked(help_text="Why the last recovery could not be sent or run, or an empty string."),
+    logged_warning=Masked(help_text="The first warning of the last recovery that returned, or an empty string."),
     is_expected=Boolean(lambda letter: bool(letter.is_expected), help_text="The task lists the error in `throws`."),
     detail=JSONText("masked_detail", null=True),
     subjects=List(Nested(LETTER_SUBJECT), detail.get_subjects),
@@ -151,6 +152,11 @@ LETTER = Shape(
     payload_version=Integer(lambda letter: letter.edited_version or 1),
     **_PAYLOAD.fields,
 )
+
+
+def _untranslated(text: Any) -> str:
+    with translation.override(None):
+        return str(text)
 
 
 def export_letters(*, filters: LetterFilter, file_format: ExportFormat, user: Any, now: datetime) -> Iterator[str]:

@@ -24,10 +24,11 @@ from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_field, error_message
 from deadletters.core.rights import get_allowed_sources
 from deadletters.core.transitions import Cancellation
-from deadletters.filters import ItemFilter, RunFilter
+from deadletters.filters import ItemFilter, LetterFilter, RunFilter
 from deadletters.filters.selection import Matching, get_scope_fingerprint, parse_scope
 from deadletters.groups.queries import filter_objects, lookup
 from deadletters.letters.queries import listing, timeline
+from deadletters.letters.queries.counts import count_letters
 from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import patching, scheduler, services
@@ -316,6 +317,9 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
         context["next_cursor"] = items.next
     if (run.stop_reason or run.has_ended) and (progress.in_flight or progress.counts.get(ItemState.TIMED_OUT)):
         context["has_queued_messages"] = runs.has_queued_messages(run)
+    if progress.counts.get(ItemState.RECOVERED):
+        warned = LetterFilter(status="recovered", warned_in=str(run.pk))
+        context |= {"warned": count_letters(warned, now=now), "warned_query": warned.query()}
     if progress.failed:
         context["errors"] = runs.count_errors(run.pk)
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:

@@ -98,6 +98,6 @@ def test_group_that_also_has_open_letters_offers_to_recover_the_held_ones(client
 def test_upgrade_adds_a_rule_beside_each_rule_for_stopped_runs():
     AlertRule.objects.update(kind=AlertKind.RUN_STOPPED, source="billing")
 
-    import_module("deadletters.migrations.0038_canaries_and_holds").add_hold_rules(apps, connection.schema_editor())
+    import_module("deadletters.migrations.0038_convert_letters").add_hold_rules(apps, connection.schema_editor())
 
     assert AlertRule.objects.values_list("channel", "source").get(kind=AlertKind.LETTERS_HELD) == ("chat", "billing")

@@ -78,7 +78,7 @@ NEEDS_A_PERSON = {*HOLDS, Decision.MANUAL, Decision.HAS_WARNINGS, Decision.NO_RE
 
 letter_numbers = st.sampled_from([0, 0, 1, 2])
 """Two tasks of a remote source, and an inbox message."""
-endings = st.sampled_from(["succeeds", "fails", "logs_an_error", "needs_a_build", "is_revoked"])
+endings = st.sampled_from(["succeeds", "fails", "logs_an_error", "needs_a_build", "is_revoked", "retries"])
 publishes = st.sampled_from(["published", "published", "unconfirmed", "released", "refused", "vanishes"])
 
 
@@ -139,17 +139,20 @@ class Operations(RuleBasedStateMachine):
 
     # People
 
-    @rule(number=letter_numbers, action=st.sampled_from(["hold", "release", "give_up", "reopen", "retry_now"]))
+    @rule(
+        number=letter_numbers,
+        action=st.sampled_from(["hold", "release", "give_up", "reopen", "reopen_recovered", "retry_now"]),
+    )
     def triage(self, number, action):
         letter = DeadLetter.objects.get(pk=self.letter_ids[number])
         with suppress(ValidationError):
             services.change_letter(dead_letter_id=letter.pk, user=self.user, action=action, reason="Checked.")
             self.requested.discard(letter.pk)
-            if action in ("hold", "give_up") or letter.recovery_status == RECOVERED:
+            if action in ("hold", "give_up", "reopen_recovered"):
                 self.forbidden.add(letter.pk)
                 self.cancelled.add(letter.pk)
             else:
-                for letter_ids in (self.forbidden, self.group_held, self.cancelled):
+                for letter_ids in (self.forbidden, self.group_held):
                     letter_ids.discard(letter.pk)
             if action == "retry_now":
                 self.requested.add(letter.pk)
@@ -161,9 +164,7 @@ class Operations(RuleBasedStateMachine):
         changes = {"operator_disposition": Disposition.HOLD_INDEFINITELY if is_held else Disposition.NONE}
         if change_group(group_id=group.pk, user=self.user, changes=changes):
             self.group_held = set(self.letter_ids[:2]) if is_held else set()
-            self.cancelled = (self.cancelled - set(self.letter_ids[:2])) | (
-                self.group_held - self.requested - self.forbidden
-            )
+            self.cancelled |= self.group_held - self.requested - self.forbidden
         process_updates(seconds=AMPLE_SECONDS)
 
     @rule(is_automatic=st.booleans(), exhausted_action=st.sampled_from(["hold", "give_up"]))
@@ -287,8 +288,8 @@ class Operations(RuleBasedStateMachine):
     def run_task(self, index, ending):
         delivery, now = self.deliveries[index], timezone.now()
         if ending == "retries":
-            times = {"failed_at": now.isoformat(), "due_at": (now + timedelta(minutes=90)).isoformat()}
-            self.reports.append(record("retry", token=delivery.token, error="KeyError", **times))
+            due_at = (now + timedelta(minutes=90)).isoformat()
+            self.reports.append(record("retry", token=delivery.token, error="KeyError", due_at=due_at))
             return
         del self.deliveries[index]
         if ending in ("succeeds", "logs_an_error"):

@@ -1,0 +1,28 @@
+from typing import Any
+
+from django.db import migrations
+
+from deadletters import legacy_holds
+
+
+def convert_holds(_apps, schema_editor):
+    if schema_editor.connection.vendor == "postgresql":
+        legacy_holds.convert_all_letters(schema_editor.connection)
+
+
+def add_hold_rules(apps: Any, schema_editor: Any) -> None:
+    """Whoever is told that a run has stopped is now also told that letters are held."""
+    if schema_editor.connection.vendor != "postgresql":
+        return
+    rules = apps.get_model("deadletters", "AlertRule").objects.using(schema_editor.connection.alias)
+    for scope in rules.filter(kind="run_stopped", is_enabled=True).values("channel", "source", "message_type"):
+        rules.get_or_create(name="Letters held", kind="letters_held", **scope)
+
+
+class Migration(migrations.Migration):
+    dependencies = [("deadletters", "0037_lifecycle")]
+
+    operations = [
+        migrations.RunPython(convert_holds, migrations.RunPython.noop),
+        migrations.RunPython(add_hold_rules, migrations.RunPython.noop),
+    ]
