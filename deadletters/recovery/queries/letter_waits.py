@@ -48,7 +48,9 @@ def get_wait(letter: DeadLetter, *, now: datetime) -> LetterWait | None:
     if waiting_items.exists():
         return LetterWait(decision=Decision.IN_RUN)
 
-    policy = RecoveryPolicy.objects.filter(pk=row.policy_id).first() if row.decision in _BY_POLICY else None
+    policy = None
+    if row.policy_id and row.decision in _BY_POLICY:
+        policy = RecoveryPolicy.objects.filter(pk=row.policy_id).first()
     if row.decision in _SCHEDULED:
         if letter.next_recovery_at is None:
             return LetterWait(decision=Decision.UNSCHEDULED)

@@ -131,11 +131,12 @@ class Operations(RuleBasedStateMachine):
         self.counted = set()  # Their latest recovery uses one of the policy's.
         self.counted_failures = defaultdict(int)
 
-    @initialize(is_automatic=st.booleans(), is_sent=st.booleans())
-    def start(self, is_automatic, is_sent):
+    @initialize(is_automatic=st.booleans(), outcome=st.none() | publishes)
+    def start(self, is_automatic, outcome):
         self.set_policy(is_automatic, "hold")
-        if is_sent:
-            self.start_run(include_held=False, canary=0)
+        self.start_run(include_held=False, canary=0)
+        if outcome:
+            self.claim(outcome, None, is_reported=False)
 
     # People
 
@@ -305,9 +306,11 @@ class Operations(RuleBasedStateMachine):
             code = "revoked" if ending == "is_revoked" else "unregistered_task"
             self.reports.append(record("refusal", token=delivery.token, code=code, text="Refused."))
 
-    @rule(task_id=st.sampled_from("ab"))
-    def fail_as_a_copy(self, task_id):
+    @rule(task_id=st.sampled_from("ab"), is_reported=st.booleans())
+    def fail_as_a_copy(self, task_id, is_reported):
         self.fail(task_id)
+        if is_reported:
+            self.report([self.reports.pop()])
 
     def fail(self, task_id, **fields):
         self.reports.append(failure(id=task_id, body=f'"{task_id}"', failed_at=timezone.now().isoformat(), **fields))
@@ -359,6 +362,11 @@ class Operations(RuleBasedStateMachine):
                 assert decision in (Decision.HELD, Decision.GROUP_HELD, Decision.IN_RUN, letter.hold_reason)
             else:
                 assert decision not in HOLDS
+
+    @invariant()
+    def letter_that_could_repeat_work_has_a_warning(self):
+        for letter in DeadLetter.objects.filter(recovery_status__in=[OPEN, HELD]).only("pk"):
+            assert not self.may_repeat_work(letter.pk) or letter.get_warnings()
 
     @invariant()
     def only_work_that_was_done_is_recovered(self):

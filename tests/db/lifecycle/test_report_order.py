@@ -1,0 +1,89 @@
+"""The reports about one recovery give the same state in any order of arrival, whether or not it has timed out."""
+
+from datetime import timedelta
+from itertools import combinations, permutations
+from uuid import uuid4
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from deadletters.letters import services
+from deadletters.lifecycle import OPEN, RECOVERED
+from deadletters.models import RecoveryPolicy
+from deadletters.policies.decisions import decide
+from deadletters.recovery import timeouts
+from queues.db import fetch_value
+from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
+from tests.support.scheduling import refreshed
+
+REPORTS = ["published", "unconfirmed", "retry", "failure", "logged error", "refusal", "failure of a copy", "receipt"]
+PAIRS = [pair for pair in combinations(REPORTS, 2) if pair != ("published", "unconfirmed")]
+
+
+def build_report(name, recovery):
+    """Return a report whose time is later than that of the previous one."""
+    token, now = recovery["token"], timezone.now()
+    envelope = {"record_id": uuid4().hex, "kind": name, "token": token}
+    failed = failure(token=token, failed_at=now.isoformat())
+    return {
+        "published": acknowledgement(recovery),
+        "unconfirmed": acknowledgement(recovery, "unconfirmed"),
+        "retry": {**envelope, "due_at": (now + timedelta(hours=2)).isoformat(), "error": "KeyError"},
+        "failure": failed,
+        "logged error": {**failed, "source_reason": "recovery_logged_error", "warnings": ["It ran."]},
+        "refusal": {**envelope, "code": "unregistered_task", "text": "No such task."},
+        "failure of a copy": {**failed, "token": None},
+        "receipt": receipt(token, succeeded_at=now.isoformat()),
+    }[name]
+
+
+def get_state(letter):
+    if refreshed(letter).recovery_status == RECOVERED:
+        return RECOVERED
+    codes = fetch_value("SELECT string_agg(DISTINCT code, ' ') FROM deadletters_get_warnings(%s)", [letter.pk])
+    return letter.recovery_status, letter.hold_reason, codes, letter.next_recovery_at is not None
+
+
+@pytest.fixture
+def worker(db):
+    RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, cooldown_seconds=0)
+    return RemoteWorker()
+
+
+@pytest.fixture
+def letter(worker, operator):
+    letter = worker.fail()
+    assert services.recover(dead_letter_id=letter.pk, user=operator).is_sent
+    return letter
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("has_timed_out", [False, True])
+def test_any_two_reports_commute(worker, letter, has_timed_out):
+    (recovery,) = worker.claim()
+    if has_timed_out:
+        pass_time(100)
+        assert timeouts.sweep() == 1
+
+    differences = {}
+    for names in [*PAIRS, ("receipt", "failure"), ("receipt", "failure of a copy")]:
+        states = []
+        for reports in permutations([build_report(name, recovery) for name in names]):
+            with transaction.atomic():
+                assert [worker.send(report) for report in reports] == [["stored"]] * 2
+                states.append(get_state(letter))
+                transaction.set_rollback(True)
+        if len(set(states)) > 1:
+            differences[names] = states
+
+    assert differences == {}
+
+
+def test_failure_of_a_copy_does_not_free_a_letter_whose_recovery_a_worker_has_claimed(worker, letter):
+    (recovery,) = worker.claim()
+
+    worker.send(build_report("failure of a copy", recovery))
+
+    assert refreshed(letter).recovery_status == OPEN
+    assert decide([letter.pk], now=timezone.now())[letter.pk].decision == "in_flight"
