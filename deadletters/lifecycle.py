@@ -136,6 +136,9 @@ WARNING_RULES: Mapping[WarningCode, WarningRule] = {
         "That message's final outcome, or its copy in a dead-letter queue.",
         after_timeout=WarningClass.PERSON,
     ),
+    WarningCode.SENT_AGAIN: WarningRule(
+        WarningClass.WAIT, "The task may have sent its own retry.", after_timeout=WarningClass.PERSON
+    ),
     WarningCode.DONE_BEFORE: WarningRule(WarningClass.PERSON, "The work has been done once."),
     WarningCode.HAS_COPY: WarningRule(WarningClass.PERSON, "Another message or letter may do the same work."),
     WarningCode.WORKFLOW: WarningRule(WarningClass.PERSON, "A recovery cannot restore the task's whole workflow."),

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, NamedTuple, Self
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.redelivery import Redelivery
 from deadletters.common.text import excerpt
 from queues.core.outcomes import FailureReason
@@ -54,10 +55,10 @@ class Route(NamedTuple):
         return self.chosen or self.failed_in or self.configured or self.guess or None
 
     @property
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[LetterWarning]:
         """The doubt, unless an operator has decided or `destinations` names the same queue."""
         is_settled = self.chosen or self.configured == (self.failed_in or self.guess)
-        return [self.doubt] if self.doubt and not is_settled else []
+        return [LetterWarning(WarningCode.ROUTE, self.doubt)] if self.doubt and not is_settled else []
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,7 +97,7 @@ class ImportedMessage:
         imported_from: Where the message was found, such as the name of a dead-letter queue. For display only.
         label: Replaces `Connector.label`, if the connector has messages of several systems.
         message_format: Replaces `Connector.message_format` in the same way.
-        warnings: Sentences that an operator should read before recovering the letter.
+        warnings: Read by an operator before recovering the letter. A plain sentence or an unknown code is `OTHER`.
     """
 
     body: bytes
@@ -124,7 +125,7 @@ class ImportedMessage:
     imported_from: str = ""
     label: str = ""
     message_format: str = ""
-    warnings: Sequence[str] = ()
+    warnings: Sequence[LetterWarning | str] = ()
 
     @property
     def failure_reason(self) -> int:
@@ -160,10 +161,15 @@ class Refusal(NamedTuple):
 
 
 class Success(NamedTuple):
-    """A message that succeeded without a token. The time is from the clock of `ImportedMessage.failed_at`."""
+    """A message that succeeded without a token. The time is from the clock of `ImportedMessage.failed_at`.
+
+    With a time and the `digest` from `compute_message_digest`, it closes the letter of the same call.
+    """
 
     identity: str
     succeeded_at: datetime | None = None
+    digest: str = ""
+    has_logged_error: bool = False
 
 
 class Ending(NamedTuple):
@@ -171,6 +177,7 @@ class Ending(NamedTuple):
 
     running_id: str
     state: str
+    has_logged_error: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -183,6 +190,7 @@ class Batch:
             them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
             imported later.
         endings: For workers only. See `importing/deaths.py`.
+        is_inferred: Its deaths follow from the silence of a worker, which may still be running.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
         acknowledged_cursor: Replaces `cursor` once `acknowledge` has returned.
@@ -197,6 +205,7 @@ class Batch:
     refusals: Sequence[Refusal] = ()
     successes: Sequence[Success | str] = ()
     endings: Sequence[Ending] = ()
+    is_inferred: bool = False
     cursor: Any = None
     acknowledge: Callable[[], object] | None = None
     acknowledged_cursor: Any = None

@@ -48,7 +48,12 @@ class BrokerConnector(Connector):
         return route
 
     def rebuild_route(
-        self, destination: str, origin: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any]
+        self,
+        destination: str,
+        queue: str,
+        warnings: Sequence[str],
+        headers: Mapping[str, Any],
+        properties: Mapping[str, Any],
     ) -> Route:
         """Return the route of a letter of version 0.1.0, which stored only a destination. Do not ask the broker."""
         raise NotImplementedError

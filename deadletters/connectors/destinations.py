@@ -5,18 +5,21 @@ has changed: by the next import, before a run's snapshot, and before a letter is
 """
 
 import json
-import re
 from collections.abc import Collection
 from uuid import UUID
 
 from django.db import transaction
 from django.db.models import Q, QuerySet
+from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
+from deadletters import legacy_warnings
 from deadletters.common import typed_json
+from deadletters.common.failures.warnings import WarningCode
 from deadletters.connectors.base import Connector, ConnectorError, Route
 from deadletters.connectors.brokers import BrokerConnector
+from deadletters.connectors.importing.evidence import save_warnings
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.core.exceptions import field_error
 from deadletters.models import ConnectorState, DeadLetter, RecoveryStatus, SourceWorker
@@ -29,7 +32,7 @@ BATCH_SIZE = 500
 MAX_REFRESHED_PER_IMPORT = 5_000
 RECENT_LETTERS = 1_000
 MAX_NAMED_QUEUES = 20
-COLUMNS = ("destination", "origin", "row_version")
+COLUMNS = ("destination", "origin", "warnings", "row_version")
 
 DEFAULT_EXCHANGE_NOTICE = gettext_noop(
     "A recovery arrives through the default exchange, with its original routing key. If the consumer retries by "
@@ -46,21 +49,21 @@ WAITING_NOTICE = gettext_noop(
 )
 
 _SENT_STATUSES = (RecoveryStatus.RECOVERING, RecoveryStatus.RECOVERED)
-_OBSOLETE_WARNING = re.compile('^Recovery sends this message to "|", but the configured destination is "')
-"""Version 0.1.0 named the destination in these warnings."""
 
 
 def decide(letter: DeadLetter, choice: str | None = None) -> None:
-    """Update the destination and origin of a letter that can be routed, in memory. A `choice` of "" removes one."""
+    """Update the `COLUMNS` of a letter that can be routed, in memory. A `choice` of "" removes one."""
     if letter.origin is None or letter.recovery_status in _SENT_STATUSES or not letter.is_routable:
         return
     origin, connector = dict(letter.origin), get_connectors().get(letter.source_table)
     route = Route.load(origin.get("route"), letter.destination)
+    warnings = letter.warnings or []
     if isinstance(connector, BrokerConnector) and route.rules_digest != connector.rules_digest:
         metadata, queue = json.loads(letter.metadata), origin.get("imported_from", "")
         headers, properties = (typed_json.decode(metadata.get(name, {})) for name in ("headers", "properties"))
         if "route" not in origin and queue in connector.queues:
-            route = connector.rebuild_route(route.imported, origin, headers, properties)
+            texts = [warning["text"] for warning in warnings]
+            route = connector.rebuild_route(route.imported, queue, texts, headers, properties)
             route = route._replace(imported=letter.destination or "")
         route = connector.apply_rules(route, queue, headers)
     elif choice is None:
@@ -68,11 +71,14 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
     if choice is not None:
         route = route._replace(chosen=choice)
 
-    others = [text for text in origin.pop("warnings", []) if text != route.doubt]
     if route.destination != route.imported:
-        others = [text for text in others if not _OBSOLETE_WARNING.search(text)]
-    if warnings := [*route.warnings, *others]:
-        origin["warnings"] = warnings
+        warnings = [each for each in warnings if not legacy_warnings.names_destination(each["text"])]
+    others = [each for each in warnings if each["code"] != WarningCode.ROUTE]
+    if route.doubt and not route.warnings:
+        warnings = others
+    elif warnings == others:
+        warnings = [*(each._asdict() | {"since": timezone.now().isoformat()} for each in route.warnings), *others]
+    letter.warnings = warnings or None
     letter.origin = origin | {"route": route.as_json()}
     letter.destination = Route(**letter.origin["route"]).destination
 
@@ -103,12 +109,13 @@ def _refresh_batch(letter_ids: list[UUID]) -> None:
     batch = DeadLetter.objects.filter(pk__in=letter_ids).only(*COLUMNS, "source_table", "recovery_status", "metadata")
     letters, changed_ids = list(batch.select_for_update(skip_locked=True)), []
     for letter in letters:
-        shown = letter.destination, (letter.origin or {}).get("warnings")
+        shown = letter.destination, letter.warnings
         decide(letter)
-        if shown != (letter.destination, (letter.origin or {}).get("warnings")):
+        if shown != (letter.destination, letter.warnings):
             letter.row_version += 1
             changed_ids.append(letter.pk)
-    DeadLetter.objects.bulk_update(letters, COLUMNS)
+    DeadLetter.objects.bulk_update(letters, ["destination", "origin"])
+    save_warnings(letters)
     apply_policies(changed_ids)
 
 

@@ -103,8 +103,9 @@ class TaskDelivery(models.Model):
         key: A hash of the source and the record ID.
         record: While the task runs, the JSON of the failure record that is imported if its worker dies. Not masked.
         worker_id, url: The worker that runs it, and the URL at which that worker reached the dashboard.
-        missed_checks, checked_at: See `connectors/celery/running.py`.
-        state: The Celery state in which the delivery has ended, or "".
+        missed_checks, checked_at: See `connectors/celery/running.py`. A lost delivery keeps its missed checks for as
+            long as silence is the only evidence of its death.
+        state: The Celery state in which the delivery has ended, "LOGGED_ERROR", or "".
         source_id, started_at, dead_letter_id: The task's ID, the start and the letter of a delivery that was lost.
     """
 

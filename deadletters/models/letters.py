@@ -16,7 +16,7 @@ from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.models.connectors import TaskDelivery
 from deadletters.models.sources import RemoteSource
 from queues.core.sources import ALL_STREAMS
-from queues.db import fetch_value
+from queues.db import fetch_all, fetch_value
 from queues.models import Source
 from queues.models.fields import TIMESTAMP_RANGE, JSONTextField, timestamps_in_range
 
@@ -35,18 +35,7 @@ HAS_OUTDATED_FINGERPRINT = (
 )
 """The letters that wait for `groups.refingerprint`. Must match `deadletters_is_outdated` in `sql/fingerprints.sql`."""
 
-ROUTABLE_REASONS = [
-    "The name of its destination is too long or has control characters.",
-    # Version 0.1.0 stored these.
-    "Its headers do not name the queue where it failed, and no destination is configured for its queue.",
-    "SQS did not report its source queue, and no destination is configured for its dead-letter queue.",
-    "The worker did not report its destination.",
-]
-IS_ROUTABLE = Q(origin__isnull=False) & (
-    Q(destination__isnull=False)
-    | ~Q(origin__has_key="unrecoverable_reason")
-    | Q(origin__unrecoverable_reason__in=ROUTABLE_REASONS)
-)
+IS_ROUTABLE = Q(origin__isnull=False) & (Q(destination__isnull=False) | ~Q(origin__has_key="unrecoverable_reason"))
 """The imported letters that can be sent once they have a destination. Must match `DeadLetter.is_routable`."""
 
 OWN_STREAM_ID = models.Func("pk", "stream_id", function="deadletters_get_own_stream", output_field=models.UUIDField())
@@ -112,7 +101,7 @@ class DeadLetter(models.Model):
         decided_at: When an operator last released or reopened this letter.
         origin: Set if a connector imported the letter; `source_table` is then the connector's name. Its optional keys
             are `label`, `message_format`, `identity`, `digest`, `imported_from`, `imported_at` (of the latest failure),
-            `route`, `unrecoverable_reason`, `warnings`, `is_read_only` and, for a Celery task, `side`, `sightings`,
+            `route`, `unrecoverable_reason`, `is_read_only` and, for a Celery task, `side`, `sightings`,
             `call`, `linked_tasks` and `is_unchecked`.
         redelivered_at: When another system accepted the message of the latest recovery.
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
@@ -120,6 +109,9 @@ class DeadLetter(models.Model):
         last_event: The `lifecycle.Event` of the latest transition, or None if there has been none.
         hold_reason: One of `lifecycle.HOLD_REASONS`. A hold by an operator or a group is a disposition instead. A
             recovering letter keeps its reason, in case the recovery is withdrawn.
+        last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
+        dequeued_at: When the original message failed for the last time, or was found in a dead-letter queue. The
+            tokens have this time for the messages of recoveries.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
     """
@@ -179,6 +171,8 @@ class DeadLetter(models.Model):
     duplicate_of = models.UUIDField(null=True, editable=False)
     last_event = models.TextField(null=True, editable=False)
     hold_reason = models.TextField(null=True, editable=False)
+    last_failed_at = models.DateTimeField(null=True, editable=False)
+    dequeued_at = models.DateTimeField(null=True, editable=False)
     warnings = models.JSONField(null=True, editable=False)
     reopened_at = models.DateTimeField(null=True, editable=False)
 
@@ -381,7 +375,7 @@ class DeadLetter(models.Model):
         """True for an imported letter that can be sent once it has a destination."""
         if self.origin is None:
             return False
-        return self.destination is not None or self.origin.get("unrecoverable_reason") in (None, *ROUTABLE_REASONS)
+        return self.destination is not None or "unrecoverable_reason" not in self.origin
 
     @cached_property
     def refused_token(self) -> "RecoveryToken | None":
@@ -420,7 +414,16 @@ class DeadLetter(models.Model):
 
     def get_warnings(self) -> list[str]:
         """Query the sentences that an operator must read before recovering the letter. Not masked."""
-        return fetch_value("SELECT array_agg(text) FROM deadletters_get_warnings(%s)", [self.pk]) or []
+        return list(dict.fromkeys(warning.text for warning in self.get_warning_details()))
+
+    def get_warning_details(self) -> list[Any]:
+        """Query the warnings, as rows with `code`, `warning_class`, `text` and `waits_until`. Not masked."""
+        sql = "SELECT code, warning_class, text, waits_until FROM deadletters_get_warnings(%s)"
+        return list(dict.fromkeys(fetch_all(sql, [self.pk])))
+
+    def needs_acknowledgement(self) -> bool:
+        """Query whether the letter has a warning that is more than a notice."""
+        return fetch_value("SELECT deadletters_get_warning_restriction(%s)", [self.pk]) is not None
 
 
 class DeadLetterPayload(models.Model):
@@ -561,6 +564,7 @@ class RecoveryToken(models.Model):
     issued_at = models.DateTimeField()
     sent_at = models.DateTimeField(null=True)
     failed_at = models.DateTimeField(null=True)
+    dequeued_at = models.DateTimeField(null=True)
     copy_failed_at = models.DateTimeField(null=True)
     confirmed_at = models.DateTimeField(null=True)
     succeeded_at = models.DateTimeField(null=True)

@@ -147,7 +147,8 @@ class RecoveryRun(models.Model):
         sources: The sources whose letters the run can send, or NULL for every source. At first these are the sources
             that its user may recover. The snapshot narrows them to those of its letters.
         warnings: The distinct warnings of the letters in the snapshot, most frequent first. `warned_count` is the
-            number of those letters. A letter that gains a warning later gets a new version, and so is not sent.
+            number of letters with more than a notice. The texts are only displayed: a letter that gains a warning
+            later gets a new version, and so is not sent.
         rate_tokens: The balance of the rate limiter's token bucket at `rate_refilled_at`.
         failing_since: When the dispatcher began to get errors for this run, if it has had no success since.
         recent_failure_count: For a scheduled run, the number of letters that failed since the last scan.

@@ -64,6 +64,10 @@ _RISK_LABELS = {
         gettext_noop("Letters with warnings"),
         gettext_noop("They are sent too, unless you skip them."),
     ),
+    "notices": (
+        gettext_noop("Letters with notices"),
+        gettext_noop("They are sent. A letter whose receipt does not arrive is held."),
+    ),
     "no_worker": (
         gettext_noop("No worker is running"),
         gettext_noop("The messages will wait in their queue for a worker."),
@@ -213,7 +217,7 @@ def _find_risks(
         "overtaken": _load(risks.find_overtaken, run_id),
         "failing_now": None if errors is None else risks.find_failing_now(errors, now),
         "stream_blocked": _load(risks.find_blocked, run_id),
-        "warnings": risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
+        **risks.find_warnings(run_id),  # Never omitted: starting the run acknowledges them.
         "exchange": _load(risks.find_exchange_changes, run_id),
         "paused": _load(risks.find_paused, type_counts, now),
         "rerouted": _load(risks.find_rerouted, run_id),

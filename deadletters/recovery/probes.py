@@ -14,7 +14,6 @@ from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor, record
-from deadletters.common.failures.warnings import CAUGHT_WARNING, WORKFLOW_SENT_WARNING
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
@@ -163,9 +162,8 @@ def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
     """Make the items that the outage has failed wait again, and return their number. See `sql/probes.sql`."""
     # A task that raised at first may now catch the error. Its developer has declared that to be a failure too.
     allows_caught = run.kind == RunKind.MANUAL and not run.plan.get("skip_warned")
-    warnings = [CAUGHT_WARNING, WORKFLOW_SENT_WARNING] if allows_caught else []
-    arguments = [run.pk, sent_before, warnings, REFUNDS, MAX_REFUNDS]
-    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s, %s::text[], %s, %s)", arguments))
+    arguments = [run.pk, sent_before, allows_caught, REFUNDS, MAX_REFUNDS]
+    return int(fetch_value("SELECT deadletters_return_failed_items(%s, %s, %s, %s, %s)", arguments))
 
 
 def hold_unsent_letters(run: RecoveryRun) -> int:

@@ -178,7 +178,7 @@ def start(
         raise field_error("count", _("must be given for more than %(limit)s letters") % {"limit": CONFIRM_ABOVE})
     if plan.skip_warned:
         waiting -= snapshot.skip_warned_items(run_id, ItemReason.HAS_WARNINGS)
-    elif run.warnings and not acknowledge_warnings:
+    elif run.warned_count and not acknowledge_warnings:
         message = _("The run was not started, because its letters have warnings that you must acknowledge:")
         text = " ".join([message, *map(mask_text, run.warnings)])
         raise ValidationError({"acknowledge_warnings": ValidationError(text, code="has_warnings")})

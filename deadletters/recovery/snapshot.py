@@ -15,7 +15,6 @@ from deadletters.core.timeouts import is_timeout, statement_timeout
 from deadletters.filters.selection import BuildRetry, Letters, Matching, Scope, parse_scope
 from deadletters.letters.queries import listing
 from deadletters.models import DeadLetter, ItemState, RecoveryRun, RecoveryStatus, RunState
-from deadletters.models.letters import ROUTABLE_REASONS
 from deadletters.models.run_reasons import ItemReason, StopReason
 from deadletters.recovery import store
 from deadletters.recovery.queries.build_retries import build_retry_letters
@@ -39,11 +38,15 @@ WITH letters AS MATERIALIZED (
                 WHEN l.recovery_status = {RecoveryStatus.PERMANENTLY_FAILED} THEN 'given_up'
                 WHEN l.recovery_status = {RecoveryStatus.REDELIVERED} THEN 'redelivered'
                 WHEN l.origin IS NOT NULL AND l.destination IS NULL
-                     AND (%s = '' OR l.origin ->> 'unrecoverable_reason' <> ALL (%s::text[])) THEN 'no_destination'
+                     AND (%s = '' OR l.origin ? 'unrecoverable_reason') THEN 'no_destination'
+                -- Its wait may end before its turn, and nobody would have acknowledged its warnings.
+                WHEN l.may_have_warnings
+                    THEN nullif(deadletters_get_warning_restriction(l.dead_letter_id), 'has_warnings')
            END AS skip_reason
       FROM ({{selection}}) AS selected(id)
      CROSS JOIN LATERAL (
            SELECT d.*, deadletters_stream_position(d) AS queue_position,
+                  deadletters_may_have_warnings(d) AS may_have_warnings,
                   deadletters_get_call_id(d, coalesce(nullif(%s, ''), d.destination)) AS call_id
              FROM wh_dead_letters d WHERE d.dead_letter_id = selected.id LIMIT 1) l
      LIMIT %s
@@ -76,26 +79,29 @@ SELECT gen_random_uuid(), %(run)s, selected.id, %(offset)s + row_number() OVER (
 """
 
 _WARNED_ITEMS_SQL = """
-    SELECT i.item_id, w.warnings
+    SELECT i.item_id, w.warnings, w.blocking
       FROM deadletters_recovery_items i
      CROSS JOIN LATERAL (
            SELECT * FROM wh_dead_letters d
             WHERE d.dead_letter_id = i.dead_letter_id AND deadletters_may_have_warnings(d) LIMIT 1) l
-     CROSS JOIN LATERAL (SELECT array_agg(text) FROM deadletters_get_warnings(l.dead_letter_id)) AS w(warnings)
+     CROSS JOIN LATERAL (
+           SELECT array_agg(DISTINCT text), array_agg(text) FILTER (WHERE warning_class <> 'notice')
+             FROM deadletters_get_warnings(l.dead_letter_id)) AS w(warnings, blocking)
      WHERE i.run_id = %(run)s AND i.state = 'waiting'
        AND cardinality(w.warnings) > 0
 """
 
-# Each row has a warning, the number of distinct warnings, and the number of letters that have any.
+# Each row has a warning, the number of distinct warnings, and the number of letters with more than a notice.
 _WARNINGS_SQL = f"""
 WITH items AS MATERIALIZED ({_WARNED_ITEMS_SQL})
-SELECT warning, count(*) OVER () AS distinct_warnings, (SELECT count(*) FROM items) AS letters
-  FROM items, unnest(warnings) AS warning GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT %(limit)s
+SELECT warning, count(*) OVER () AS distinct_warnings, (SELECT count(blocking) FROM items) AS letters
+  FROM items, unnest(warnings) AS warning GROUP BY 1
+ ORDER BY bool_or(warning = ANY (blocking)) IS NOT TRUE, count(*) DESC, 1 LIMIT %(limit)s
 """  # noqa: S608 - built from constants
 
 _SKIP_WARNED_SQL = f"""
 UPDATE deadletters_recovery_items SET state = 'skipped', reason = %(reason)s, ended_at = now()
- WHERE item_id = ANY (ARRAY(SELECT item_id FROM ({_WARNED_ITEMS_SQL}) w WHERE NOT w.warnings <@ %(allowed)s::text[]))
+ WHERE item_id = ANY (ARRAY(SELECT item_id FROM ({_WARNED_ITEMS_SQL}) w WHERE NOT w.blocking <@ %(allowed)s::text[]))
 """  # noqa: S608 - built from constants
 
 
@@ -166,7 +172,7 @@ def _insert_items(run: RecoveryRun, scope: Scope, after: int = 0) -> tuple[int, 
     params = [param for _, query_params in queries for param in query_params]
     count, sources = fetch_all(
         _INSERT_ITEMS_SQL.format(selection=selection),
-        [run.sources, run.destination, ROUTABLE_REASONS, *params, run.destination, MAX_ITEMS + 1, after, run.pk],
+        [run.sources, run.destination, *params, run.destination, MAX_ITEMS + 1, after, run.pk],
     )[0]
     if isinstance(scope, Letters):
         count += execute(_INSERT_MISSING_SQL, {"run": run.pk, "offset": after + count, "ids": list(scope.ids)})
@@ -183,7 +189,7 @@ def _save_warnings(run_id: UUID) -> None:
 
 
 def skip_warned_items(run_id: UUID, reason: ItemReason, allowed: Sequence[str] = ()) -> int:
-    """Skip the waiting items of a locked run whose letters have any other warning than these. Return their number."""
+    """Skip the waiting items of a locked run whose letters have more than notices and these. Return their number."""
     return execute(_SKIP_WARNED_SQL, {"run": run_id, "reason": str(reason), "allowed": list(allowed)})
 
 

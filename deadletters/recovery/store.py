@@ -62,7 +62,8 @@ SELECT (SELECT deadletters_get_call_id(l, l.destination) FROM wh_dead_letters l 
    -- An operator who has since included the letter in this run has acknowledged its warning.
    AND NOT EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
                     WHERE i.dead_letter_id = o.dead_letter_id AND i.run_id = %s AND r.kind = 'manual'
-                      AND r.snapshot_at > o.recovery_ended_at AND i.reason <> 'has_warnings' OFFSET 0)
+                      AND r.snapshot_at > o.recovery_ended_at
+                      AND i.reason NOT IN ('has_warnings', 'in_flight') OFFSET 0)
 """  # noqa: S608 - built from constants
 _UNCONFIRMED_CALLS_SQL = f"{_UNKNOWN_IN_RUN_SQL} UNION ALL {_UNKNOWN_ELSEWHERE_SQL}"
 

@@ -16,12 +16,13 @@ from django.utils import timezone, translation
 from django.utils.translation import gettext as _
 
 from deadletters.audit import log
+from deadletters.common.failures.warnings import WarningCode
 from deadletters.core import permissions
 from deadletters.filters import DISPOSITIONS, SOURCES, STATUSES, LetterFilter, reason_name
 from deadletters.letters.queries import detail, listing
 from deadletters.letters.services.changes import clean_reason
 from deadletters.letters.tasks import describe_task
-from deadletters.lifecycle import HELD, HOLD_REASONS, Decision
+from deadletters.lifecycle import HELD, HOLD_REASONS, Decision, WarningClass
 from deadletters.models import DeadLetter
 from deadletters.payloads.letters import mask_field, mask_letter
 from deadletters.recovery.queries.letter_waits import get_wait
@@ -125,6 +126,13 @@ LETTER_WAIT = Shape(
     way_out=Text(lambda wait: str(wait.decision.way_out), help_text="What ends the wait."),
     until=Time(null=True, help_text="When the wait ends by itself, if that is known."),
 )
+LETTER_WARNING = Shape(
+    "LetterWarning",
+    code=Choice(list(WarningCode)),
+    warning_class=Choice(list(WarningClass), help_text="A `notice` needs no acknowledgement."),
+    text=Masked(),
+    waits_until=Time(null=True, help_text="When a warning of the class `wait` gets another class."),
+)
 LETTER = Shape(
     "Letter",
     **_BASE_LETTER.fields,
@@ -138,6 +146,7 @@ LETTER = Shape(
     event_version=Integer(null=True),
     error=Text("contents.error", null=True),
     warnings=List(Masked(), DeadLetter.get_warnings, help_text="Read these before recovering the letter."),
+    warning_details=List(Nested(LETTER_WARNING), DeadLetter.get_warning_details),
     refusal=Masked(help_text="Why the last recovery could not be sent or run, or an empty string."),
     is_expected=Boolean(lambda letter: bool(letter.is_expected), help_text="The task lists the error in `throws`."),
     detail=JSONText("masked_detail", null=True),

@@ -64,6 +64,7 @@ RUN = Shape(
     letters=Integer("snapshot_size", null=True, help_text="Null until the letters have been selected."),
     totals=Dict(Integer(), help_text="Item counts by state."),
     warnings=List(Masked(), help_text="The distinct warnings of its letters. Empty after the end."),
+    warned_letters=Integer("warned_count", help_text="The letters whose warnings must be acknowledged."),
     stop_reason=Text(),
     stop_message=Masked(),
     plan=Dict(Field(null=True)),

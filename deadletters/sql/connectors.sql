@@ -2,14 +2,37 @@
 --
 -- An imported letter has an origin, and its source_table is the name of its connector.
 
--- Returns {"warnings": [...]} with the first 20 distinct warnings of two origins, or {} if there are none.
-CREATE FUNCTION deadletters_merge_warnings(p_old jsonb, p_new jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
-    SELECT jsonb_strip_nulls(jsonb_build_object('warnings', jsonb_agg(w.text ORDER BY w.number)))
-      FROM (SELECT text, min(number) AS number
-              FROM jsonb_array_elements(coalesce(p_old -> 'warnings', '[]') || coalesce(p_new -> 'warnings', '[]'))
-                   WITH ORDINALITY AS w(text, number)
-             GROUP BY 1 ORDER BY 2 LIMIT 20) w
+-- Adds the warnings of a new report to those of a letter. See warnings.sql for their keys.
+--
+-- Those beyond the twentieth become one for each code. It names no delivery, so no evidence clears it.
+CREATE FUNCTION deadletters_merge_warnings(p_old jsonb, p_new jsonb, p_now timestamptz) RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    WITH distinct_warnings AS (
+        SELECT w.code, w.text, w.delivery, bool_and(w.has_receipts IS TRUE) AS has_receipts,
+               max(coalesce(w.failed_at, p_now)) FILTER (WHERE w.code = 'in_flight') AS failed_at,
+               -- Each report starts a wait again.
+               CASE WHEN w.code IN (SELECT r.code FROM (VALUES {{warning_rules}}) AS r(code, class) WHERE r.class = 'wait')
+                    THEN max(coalesce(w.since, p_now)) ELSE min(coalesce(w.since, p_now)) END AS since,
+               row_number() OVER (ORDER BY min(e.number)) AS number
+          FROM jsonb_array_elements(coalesce(p_old, '[]') || coalesce(p_new, '[]')) WITH ORDINALITY AS e(value, number),
+               jsonb_to_record(e.value) AS w(
+                   code text, text text, delivery text, failed_at timestamptz, since timestamptz, has_receipts boolean)
+         GROUP BY 1, 2, 3
+    )
+    SELECT jsonb_agg(jsonb_strip_nulls(to_jsonb(w) - 'number') ORDER BY w.number)
+      FROM (SELECT code, min(text) AS text, CASE WHEN count(*) = 1 THEN min(delivery) END AS delivery,
+                   max(failed_at) AS failed_at, max(since) AS since, nullif(bool_and(has_receipts), false) AS has_receipts,
+                   min(number) AS number
+              FROM distinct_warnings d GROUP BY code, least(d.number, 21)) w
 $$;
+
+-- Records when the messages of recoveries left their queues for good. p_reports: as for deadletters_import.
+CREATE FUNCTION deadletters_dequeue_tokens(p_reports jsonb, p_now timestamptz) RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    UPDATE deadletters_recovery_tokens t SET dequeued_at = greatest(t.dequeued_at, coalesce(r.reported_at, p_now))
+      FROM jsonb_to_recordset(p_reports) AS r(token_id bigint, is_dequeued boolean, reported_at timestamptz)
+     WHERE t.id = r.token_id AND r.is_dequeued;
+END $$;
 
 -- Returns an envelope with the JSON text that a worker has reported for its body, or unchanged if p_decoded is NULL.
 CREATE FUNCTION deadletters_set_decoded(p_envelope jsonb, p_decoded text) RETURNS jsonb LANGUAGE sql STABLE AS $$
@@ -93,6 +116,7 @@ END $$;
 -- p_messages: array of objects, at most one per letter, built by connectors/importing/rows.py. token_id and token_cycle are set
 --     if the letter was matched by a token. ends_recovery: the failure is proof that a recovery has failed, namely that
 --     of token_id or, without one, the latest. For item_id and recovered_number, see deadletters_record_failures.
+--     reported_at: the consumer's own time of the failure. is_dequeued: the broker will not deliver the message again.
 -- p_bodies: the bytes of each message, in the same order.
 -- Locks: as deadletters_record_failures. The caller has locked the existing letters.
 CREATE FUNCTION deadletters_import(
@@ -116,33 +140,39 @@ BEGIN
                     WHERE t.dead_letter_id = m.dead_letter_id) token
              WHERE NOT m.is_new) f
      WHERE t.id = f.id;
+    PERFORM deadletters_dequeue_tokens(p_messages, p_now);
     PERFORM deadletters_withdraw_unsent(array_agg(m.dead_letter_id), p_now)
        FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, is_new boolean) WHERE NOT m.is_new HAVING count(*) > 0;
 
     WITH messages AS MATERIALIZED (
-        SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp
+        SELECT m.*, least(m.failed_at, p_now) AS dead_lettered_at, jsonb_build_object('imported_at', p_now) AS stamp,
+               CASE WHEN m.is_dequeued AND m.token_id IS NULL THEN coalesce(m.reported_at, p_now) END AS dequeued_at
           FROM ROWS FROM (jsonb_to_recordset(p_messages) AS (
                dead_letter_id uuid, source_id uuid, import_key uuid, is_new boolean, token_cycle integer,
                keeps_message boolean, error_line text, message_type text, destination text, stream_id uuid,
                event_data text, decoded text, metadata jsonb, origin jsonb, item_id uuid, recovered_number integer,
                failure_reason integer, error_text text, failure_detail jsonb, failed_at timestamptz, attempts integer,
                generation text, fingerprint text, fingerprint_version smallint, source_reason text,
-               ends_recovery boolean), unnest(p_bodies)) AS m(
+               ends_recovery boolean, warnings jsonb, reported_at timestamptz, is_dequeued boolean, token_id bigint
+               ), unnest(p_bodies)) AS m(
                dead_letter_id, source_id, import_key, is_new, token_cycle, keeps_message, error_line, message_type,
                destination, stream_id, event_data, decoded, metadata, origin, item_id, recovered_number, failure_reason,
                error_text, failure_detail, failed_at, attempts, generation, fingerprint, fingerprint_version, source_reason,
-               ends_recovery, body)
+               ends_recovery, warnings, reported_at, is_dequeued, token_id, body)
     ), created AS (
         INSERT INTO wh_dead_letters (
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
                envelope_raw, envelope_bytes, origin, failure_reason, error_text, error_line, failure_detail, cause,
                attempts_when_dlq, delays_when_dlq, dead_lettered_at, first_dead_lettered_at, generation,
-               error_fingerprint, error_fingerprint_version, source_reason, next_recovery_at)
+               error_fingerprint, error_fingerprint_version, source_reason, next_recovery_at,
+               warnings, last_failed_at, dequeued_at)
         SELECT m.dead_letter_id, p_connector, m.source_id, m.stream_id, m.message_type, m.destination,
                deadletters_set_decoded(jsonb_build_object('event_data', m.event_data::jsonb), m.decoded),
                m.metadata, m.body, octet_length(m.body), m.origin || m.stamp, m.failure_reason, m.error_text, m.error_line,
                m.failure_detail, 'imported', m.attempts, 0, m.dead_lettered_at, m.dead_lettered_at, m.generation,
-               m.fingerprint, m.fingerprint_version, m.source_reason, (v_due_times ->> m.dead_letter_id::text)::timestamptz
+               m.fingerprint, m.fingerprint_version, m.source_reason, (v_due_times ->> m.dead_letter_id::text)::timestamptz,
+               CASE WHEN m.warnings IS NOT NULL THEN deadletters_merge_warnings(NULL, m.warnings, p_now) END,
+               coalesce(m.reported_at, p_now), m.dequeued_at
           FROM messages m
          WHERE m.is_new
     ), reopened AS (
@@ -152,10 +182,17 @@ BEGIN
                                ELSE deadletters_merge_workflow_sent(l.metadata, m.metadata) END
                           || deadletters_merge_parameters(l.metadata, m.metadata, l.message_type = m.message_type),
                origin = CASE WHEN NOT m.keeps_message THEN m.origin ELSE l.origin END || m.stamp
-                        || deadletters_merge_warnings(l.origin, m.origin) || deadletters_get_worker(m.origin)
+                        -- A process of version 0.2.0 may have written these.
+                        || jsonb_strip_nulls(jsonb_build_object('warnings', l.origin -> 'warnings'))
+                        || deadletters_get_worker(m.origin)
                         || CASE WHEN m.origin ? 'sightings' THEN jsonb_build_object('sightings', m.origin -> 'sightings')
                                 ELSE '{}' END
                         || CASE WHEN l.origin ? 'route' THEN jsonb_build_object('route', l.origin -> 'route') ELSE '{}' END,
+               -- An outbox letter is not sent through the connector that warns.
+               warnings = CASE WHEN m.warnings IS NULL OR l.origin IS NULL THEN l.warnings
+                               ELSE deadletters_merge_warnings(l.warnings, m.warnings, p_now) END,
+               last_failed_at = greatest(coalesce(l.last_failed_at, l.dead_lettered_at), coalesce(m.reported_at, p_now)),
+               dequeued_at = greatest(l.dequeued_at, m.dequeued_at),
                destination = CASE WHEN m.keeps_message OR l.origin ? 'route' THEN l.destination
                                   ELSE coalesce(m.destination, l.destination) END,
                failure_reason = m.failure_reason, source_reason = m.source_reason, error_text = m.error_text,
@@ -185,7 +222,7 @@ BEGIN
             UNION ALL
             SELECT dead_letter_id, is_new, failure_detail, import_key, token_cycle, NULL, NULL, message_type, failure_reason,
                    -- A letter that has warnings, linked tasks or no destination needs its own decision.
-                   CASE WHEN destination IS NOT NULL AND coalesce(origin -> 'warnings', '[]') = '[]'
+                   CASE WHEN destination IS NOT NULL AND warnings IS NULL
                              AND NOT origin ? 'linked_tasks' THEN fingerprint END,
                    fingerprint_version
               FROM messages WHERE is_new) f;
@@ -208,16 +245,23 @@ DECLARE
 BEGIN
     UPDATE wh_dead_letters l
        SET origin = l.origin || jsonb_build_object('sightings', r.origin -> 'sightings')
-                    || deadletters_merge_warnings(l.origin, r.origin) || deadletters_get_worker(r.origin),
+                    || deadletters_get_worker(r.origin),
+           warnings = deadletters_merge_warnings(l.warnings, r.warnings, p_now),
+           last_failed_at = greatest(coalesce(l.last_failed_at, l.dead_lettered_at), r.reported_at),
+           dequeued_at = greatest(
+               l.dequeued_at, CASE WHEN r.is_dequeued AND r.token_id IS NULL THEN coalesce(r.reported_at, p_now) END),
            metadata = l.metadata || deadletters_merge_parameters(l.metadata, r.metadata, l.message_type = r.message_type),
            envelope = deadletters_set_decoded(l.envelope, r.decoded),
            -- Whoever is about to recover the letter must see a new warning first. Names renumber an editor's masks.
-           row_version = l.row_version + (NOT l.origin @> deadletters_merge_warnings('{}', r.origin)
+           row_version = l.row_version + (deadletters_merge_warnings(l.warnings, r.warnings, p_now)
+                                              IS DISTINCT FROM deadletters_merge_warnings(l.warnings, NULL, p_now)
                                           OR (r.metadata ? 'parameters' AND NOT l.metadata ? 'parameters')
                                           OR deadletters_set_decoded(l.envelope, r.decoded) <> l.envelope)::integer
       FROM jsonb_to_recordset(p_reports) AS r(
-           dead_letter_id uuid, origin jsonb, decoded text, metadata jsonb, message_type text)
+           dead_letter_id uuid, origin jsonb, decoded text, metadata jsonb, message_type text, warnings jsonb,
+           reported_at timestamptz, is_dequeued boolean, token_id bigint)
      WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id;
+    PERFORM deadletters_dequeue_tokens(p_reports, p_now);
 
     WITH errors AS MATERIALIZED (
         SELECT * FROM jsonb_to_recordset(v_errors) AS r(

@@ -72,10 +72,10 @@ $$;
 -- Nor does an operator's run take back a letter that has been triaged since, for example muted.
 --
 -- p_sent_before: leave the items that were sent since this time.
--- p_expected_warnings: warnings that do not count, besides those that the operator has acknowledged.
+-- p_allows_caught: the warnings of a task that has caught and reported its error do not count.
 -- Returns the number of items. Locks: letters, skipping locked ones, then items. The caller has locked the run.
 CREATE FUNCTION deadletters_return_failed_items(
-    p_run uuid, p_sent_before timestamptz, p_expected_warnings text[], p_refunds integer, p_max_refunds integer
+    p_run uuid, p_sent_before timestamptz, p_allows_caught boolean, p_refunds integer, p_max_refunds integer
 ) RETURNS integer LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan SET jit = off AS $$
 DECLARE
     v_run deadletters_recovery_runs := (SELECT r FROM deadletters_recovery_runs r WHERE r.run_id = p_run);
@@ -106,7 +106,11 @@ BEGIN
                        SELECT FROM deadletters_operator_actions a
                         WHERE a.dead_letter_id = l.dead_letter_id AND a.action = 'triage'
                           AND a.at > coalesce(i.sent_at, i.ended_at)))
-                  AND ARRAY(SELECT w.text FROM deadletters_get_warnings(l.dead_letter_id) w) <@ (v_run.warnings || p_expected_warnings)
+                  AND NOT EXISTS (
+                      SELECT FROM deadletters_get_warnings(l.dead_letter_id) w
+                       WHERE (w.warning_class = 'notice' OR w.since < greatest(i.sent_at, v_run.snapshot_at)
+                              OR p_allows_caught AND l.source_reason IN ('error_logged', 'failure_reported')
+                                 AND w.code IN ('may_have_run', 'workflow')) IS NOT TRUE OR w.warning_class = 'wait')
                   AND l.hold_reason IS DISTINCT FROM 'inspect'  -- It may have done its work.
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
          CROSS JOIN LATERAL (

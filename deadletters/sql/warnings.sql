@@ -1,4 +1,9 @@
 -- The warnings of a letter. lifecycle.py gives each code its class. These functions take no locks.
+--
+-- A stored warning has a code and a text. Only the dashboard writes its other keys:
+--     since: when the letter gained it, or when its wait last began.
+--     delivery, failed_at: the delivery that it is about. See connectors/importing/evidence.py.
+--     has_receipts: its source sends receipts.
 
 -- Returns false for a letter that certainly has no warnings. PostgreSQL inlines it, which saves a call for most letters.
 CREATE FUNCTION deadletters_may_have_warnings(p_letter wh_dead_letters) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
@@ -15,7 +20,8 @@ $$;
 --
 -- waits_until: for the class 'wait', when the warning gets another class.
 CREATE FUNCTION deadletters_get_warnings(p_letter uuid, p_now timestamptz DEFAULT statement_timestamp())
-RETURNS TABLE (code text, warning_class text, text text, waits_until timestamptz) LANGUAGE plpgsql STABLE{{by_key}} AS $$
+RETURNS TABLE (code text, warning_class text, text text, waits_until timestamptz, since timestamptz)
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
 #variable_conflict use_column
 BEGIN
     RETURN QUERY
@@ -24,29 +30,38 @@ BEGIN
                     CASE WHEN w.has_receipts THEN rule.with_receipts END, rule.warning_class, 'person'),
            w.text,
            CASE WHEN rule.warning_class = 'wait' AND w.since + {{outcome_timeout}} > p_now
-                THEN w.since + {{outcome_timeout}} END
+                THEN w.since + {{outcome_timeout}} END,
+           w.since
       FROM wh_dead_letters l
      CROSS JOIN LATERAL (
-           SELECT bool_or(t.confirmed_at IS NOT NULL) AS has_succeeded,
+           SELECT max(t.confirmed_at) AS confirmed_at,
                   max(t.sent_at) FILTER (WHERE deadletters_awaits_outcome(t)) AS awaited_since
              FROM deadletters_recovery_tokens t
             WHERE t.dead_letter_id = l.dead_letter_id
               AND l.recovery_status NOT IN ({{RecoveryStatus.RECOVERING}}, {{RecoveryStatus.RECOVERED}})) t
      CROSS JOIN LATERAL (
            SELECT * FROM jsonb_to_recordset(l.warnings) AS w(code text, text text, since timestamptz, has_receipts boolean)
+            WHERE CASE w.code
+                  WHEN 'done_before' THEN l.recovery_status <> {{RecoveryStatus.RECOVERED}}
+                  -- A task that keeps its destination is still routed by its exchange, to any number of queues.
+                  WHEN 'route' THEN l.origin #> '{route, chosen}' IS NULL OR l.origin ->> 'side' = 'worker'
+                                    AND l.origin #> '{route, chosen}' = l.origin #> '{route, imported}'
+                  ELSE true END
            UNION ALL
            -- A process of version 0.2.0 has written these.
            SELECT 'other', sentence, NULL, NULL FROM jsonb_array_elements_text(l.origin -> 'warnings') AS sentence
            UNION ALL
            SELECT 'other', 'An attempt was interrupted, and its outcome is unknown. It may have done some or all of its work.',
-                  NULL, NULL
+                  (SELECT max(o.dead_lettered_at) FROM deadletters_occurrences o
+                    WHERE o.dead_letter_id = l.dead_letter_id AND o.source_reason = 'task_interrupted'), NULL
             WHERE l.origin IS NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
               AND (l.source_reason = 'task_interrupted' OR EXISTS (
                    SELECT FROM deadletters_occurrences o
                     WHERE o.dead_letter_id = l.dead_letter_id AND o.source_reason = 'task_interrupted' OFFSET 0))
            UNION ALL
-           SELECT 'done_before', 'An earlier attempt ended without an error. Recovering the letter may repeat its work.', NULL, NULL
-            WHERE t.has_succeeded OR l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
+           SELECT 'done_before', 'An earlier attempt ended without an error. Recovering the letter may repeat its work.',
+                  greatest(t.confirmed_at, l.reopened_at), NULL
+            WHERE t.confirmed_at IS NOT NULL OR l.reopened_at IS NOT NULL AND l.recovery_status <> {{RecoveryStatus.RECOVERED}}
            UNION ALL
            SELECT 'in_flight', 'An earlier recovery was sent, and its outcome is unknown. The work may already have been done.',
                   t.awaited_since, NULL

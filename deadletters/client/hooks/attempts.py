@@ -43,25 +43,33 @@ from deadletters.client.storage import journal
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
-from deadletters.common.failures.warnings import CAUGHT_WARNING
+from deadletters.common.failures.warnings import CAUGHT_WARNING, LetterWarning, WarningCode
 from deadletters.common.log_records import RecordFactory
 from deadletters.common.tokens import TOKEN_HEADER
 
-WORK_DONE_WARNING = (
+WORK_DONE_WARNING = LetterWarning(
+    WarningCode.DONE_BEFORE,
     "The task's own code succeeded, and the error came afterwards, for example while storing the result. Recovery "
-    "does the work again, and may repeat the tasks that are linked to it."
+    "does the work again, and may repeat the tasks that are linked to it.",
 )
-RETRY_NOT_SENT_WARNING = (
+RETRY_NOT_SENT_WARNING = LetterWarning(
+    WarningCode.SENT_AGAIN,
     "The task asked for a retry, but Celery did not publish one. If the task's class sends retries in another way, "
-    "recovery runs the task twice."
+    "recovery runs the task twice.",
 )
-REUSED_ID_WARNING = "Before it failed, the task sent itself again with the same ID. That message may do the work."
-RECOVERY_LOGGED_WARNING = (
+REUSED_ID_WARNING = LetterWarning(
+    WarningCode.SENT_AGAIN,
+    "Before it failed, the task sent itself again with the same ID. That message may do the work.",
+)
+RECOVERY_LOGGED_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN,
     "A recovery of this task logged an error and returned, so the work may have been done. If the error is harmless, "
     'choose "Accept logged errors" when you recover other letters of this task. If it is real, add the task to '
-    "fail_on_logged_error."
+    "fail_on_logged_error.",
 )
-RESENT_WARNING = "The task sent another task with the same name. If that was a retry, it may do the work."
+RESENT_WARNING = LetterWarning(
+    WarningCode.HAS_COPY, "The task sent another task with the same name. If that was a retry, it may do the work."
+)
 _OUTCOME_ATTRIBUTE = "deadletters_outcome"
 _MAX_DEPTH = 20
 _REASONS = {
@@ -87,14 +95,14 @@ class Outcome:
     state: str
     failure: Failure | None = field(default=None, repr=False)
     reason: SourceReason = SourceReason.TASK_RAISED
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[LetterWarning, ...] = ()
     has_logged_error: bool = False
     has_returned: bool = False
     error_classes: tuple[str, ...] = ()
     """The result of `list_error_classes` for the exception of a failure."""
 
     @classmethod
-    def from_error(cls, error: BaseException, *warnings: str) -> "Outcome":
+    def from_error(cls, error: BaseException, *warnings: LetterWarning) -> "Outcome":
         reason = next((_REASONS[base] for base in type(error).__mro__ if base in _REASONS), SourceReason.TASK_RAISED)
         return cls(states.FAILURE, attribution(error), reason, warnings, error_classes=list_error_classes(error))
 
@@ -106,6 +114,7 @@ class Outcome:
     def load(cls, text: str) -> "Outcome":
         state, failure, reason, warnings, classes = json.loads(text)
         failure = failure and Failure.from_stored(*failure)
+        warnings = [LetterWarning(code, sentence) for code, sentence in warnings]
         return cls(state, failure, SourceReason(reason), tuple(warnings), error_classes=tuple(classes))
 
 
@@ -199,7 +208,9 @@ class ObservedTrace:
         outcome = self.attempt.outcome
         if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
             return result if result[0] else TraceResult(result, Outcome(states.RETRY))
-        if outcome.state in (states.SUCCESS, states.RETRY):
+        if outcome.state == states.SUCCESS and outcome.has_logged_error:
+            journal.mark(self.attempt.slot, journal.LOGGED_ERROR)
+        elif outcome.state in (states.SUCCESS, states.RETRY):
             journal.mark(self.attempt.slot, journal.SUCCEEDED if outcome.state == states.SUCCESS else journal.RETRIED)
         return (
             result if outcome.state == states.SUCCESS and not outcome.has_logged_error else TraceResult(result, outcome)

@@ -28,7 +28,6 @@ from kombu.message import Message
 
 from deadletters.client.error_classes import name_classes
 from deadletters.client.hooks.attempts import (
-    WORK_DONE_WARNING,
     Attempt,
     ObservedTrace,
     Outcome,
@@ -57,23 +56,34 @@ from deadletters.client.sending.reporter import Dashboard, Reporter
 from deadletters.client.storage import journal
 from deadletters.client.storage.capture import Capture, describe_decode_error
 from deadletters.client.storage.deaths import TaskKey
-from deadletters.client.storage.deliveries import CRASH_LOOP, Deliveries, Delivery
+from deadletters.client.storage.deliveries import CRASH_LOOP, Deliveries, Delivery, describe_success
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.introspect import qualified_name
 
 log = logging.getLogger("deadletters.client")
 
-CHORD_WARNING = "This task belongs to a chord. Even if its recovery succeeds, the chord's callback may not run."
-ERRBACK_WARNING = "This task has error callbacks, which may have run. Recovery does not undo their effects."
-REDELIVERED_WARNING = "The broker delivered this task more than once. Another delivery may have done the work."
-STILL_QUEUED_WARNING = (
-    "The worker did not remove this task from the broker, which may deliver it again, for example after a restart. "
-    "Recovery could then run it twice."
+CHORD_WARNING = LetterWarning(
+    WarningCode.WORKFLOW,
+    "This task belongs to a chord. Even if its recovery succeeds, the chord's callback may not run.",
 )
-UNKNOWN_OUTCOME_WARNING = "The task ended without reporting a result or an error. It may have done its work."
+ERRBACK_WARNING = LetterWarning(
+    WarningCode.WORKFLOW, "This task has error callbacks, which may have run. Recovery does not undo their effects."
+)
+REDELIVERED_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN, "The broker delivered this task more than once. Another delivery may have done the work."
+)
+STILL_QUEUED_WARNING = LetterWarning(
+    WarningCode.IN_FLIGHT,
+    "The worker did not remove this task from the broker, which may deliver it again, for example after a restart. "
+    "Recovery could then run it twice.",
+)
+UNKNOWN_OUTCOME_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN, "The task ended without reporting a result or an error. It may have done its work."
+)
 SIGNATURE_REFUSAL = (
     "{} Recover by position only if the arguments are already right, also for every other step of a workflow. "
     "Otherwise change the task, or edit the arguments: a new argument must be given as a keyword."
@@ -251,7 +261,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             "queues": self.consumer.find_queue_names(message),
             "retries": self.get_retries(),
             "time_limits": self.find_sender_limits(SourceReason.WORKER_DIED),
-            "warnings": list(self.find_workflow_warnings()),
+            "warnings": [warning.text for warning in self.find_workflow_warnings()],
             "needs_receipt": bool(self.recovery and self.recovery.task_id == self.id),
             "follows_delivery": self.follows_delivery,
         }
@@ -441,7 +451,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             elif outcome.state == states.SUCCESS and self.recovery and self.recovery.task_id == self.id:
                 capture.add_receipt(task_name=self.type, token=self.recovery.token)
             if outcome.state == states.SUCCESS and self.follows_delivery:
-                capture.add_success(str(self.id))
+                capture.spool.add(describe_success(self.describe(), has_logged_error=outcome.has_logged_error))
         self.end_delivery(outcome.state)
 
     def count(self, outcome: Outcome) -> None:
@@ -455,7 +465,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def mark_if_expected(self, failure: Failure, outcome: Outcome) -> Failure:
         """Note that the task lists its error in `throws`. A warning would stop policies from recovering outages."""
-        is_own_error = {WORK_DONE_WARNING, UNKNOWN_OUTCOME_WARNING}.isdisjoint(outcome.warnings)
+        codes = {warning.code for warning in outcome.warnings}
+        is_caught = outcome.has_returned or outcome.reason in _CAUGHT_FAILURES
+        is_own_error = is_caught or codes.isdisjoint([WarningCode.DONE_BEFORE, WarningCode.MAY_HAVE_RUN])
         if is_own_error and name_classes(self.task.throws).intersection(outcome.error_classes):
             return replace(failure, detail={EXPECTED_KEY: True, **failure.detail})  # First, in case it is truncated.
         return failure
@@ -466,11 +478,12 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def end_delivery(self, state: str) -> None:
         if self.delivery:
-            self.consumer.deliveries.end(self.delivery, state)
+            has_logged_error = bool(self.outcome and self.outcome.has_logged_error)
+            self.consumer.deliveries.end(self.delivery, state, has_logged_error=has_logged_error)
         if self.follows_delivery and not (self.is_requeued or self.is_interrupted):
             self.consumer.deliveries.deaths.reset(self.key)
 
-    def find_workflow_warnings(self) -> Iterator[str]:
+    def find_workflow_warnings(self) -> Iterator[LetterWarning]:
         if not (self.has_returned or skips_workflow(self.message)):
             canvas = get_workflow(self.message)
             chain = canvas.get("chain") if isinstance(canvas.get("chain"), list | tuple) else ()
@@ -479,7 +492,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
             if canvas.get("errbacks"):
                 yield ERRBACK_WARNING
 
-    def find_warnings(self) -> Iterator[str]:
+    def find_warnings(self) -> Iterator[LetterWarning]:
         yield from self.find_workflow_warnings()
         # Other tasks are acknowledged before they start, and do not wait in the worker for long.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):

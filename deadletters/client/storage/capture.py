@@ -45,21 +45,23 @@ from deadletters.common.calls import describe_parameters
 from deadletters.common.disks import is_temporary
 from deadletters.common.failures.failure import Failure, attribution
 from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
-from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING
+from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import safe_str
 
 log = logging.getLogger("deadletters.client")
 
-UNKNOWN_QUEUE_WARNING = (
+UNKNOWN_QUEUE_WARNING = LetterWarning(
+    WarningCode.ROUTE,
     "The task's queue is unknown. Recovery sends the task to every queue that its routing key matches, including "
-    "those where it succeeded."
+    "those where it succeeded.",
 )
 
-REPLACEMENT_WARNING = (
+REPLACEMENT_WARNING = LetterWarning(
+    WarningCode.WORKFLOW,
     "The recovered task replaced itself, and this is the error of its replacement. Recovery starts again with the "
-    "original task, and repeats any work that was done."
+    "original task, and repeats any work that was done.",
 )
 
 UNCERTAIN_SPOOL_WARNING = (
@@ -195,7 +197,7 @@ class Capture:
         time_limits: Sequence[float | None] | None = None,
         worker: str = "",
         attempts: int = 0,
-        warnings: Sequence[str] = (),
+        warnings: Sequence[LetterWarning] = (),
         is_rejected: bool = False,
         is_workflow_sent: bool = False,
     ) -> Record:
@@ -204,9 +206,7 @@ class Capture:
         `app` and `queues` are those of the worker. `time_limits` are the hard and soft limit for a recovery.
         `payload` is the decoded body, if Celery has decoded it.
         """
-        body = message.body or b""
-        if isinstance(body, str):  # The AMQP client decodes text.
-            body = body.encode(message.content_encoding or "utf-8")
+        body = get_body_bytes(message.body, message.content_encoding)
         headers = {name: value for name, value in message.headers.items() if name not in ARGUMENT_HEADERS}
         properties = {name: value for name, value in message.properties.items() if name not in _DELIVERY_PROPERTIES}
         properties |= {"content_type": message.content_type, "content_encoding": message.content_encoding}
@@ -243,7 +243,7 @@ class Capture:
             "id": task_id,
             "token": recovery and recovery.token,
             "destination": names[0] if names else properties["exchange"],
-            **encode_body(bytes(body)),
+            **encode_body(body),
             **self._describe_payload(payload, message.content_type),
             "parameters": _describe_parameters(app, task_name, payload),
             "headers": typed_json.encode(headers),
@@ -257,7 +257,8 @@ class Capture:
             "attempts": attempts,
             "build": self.build,
             "worker": worker,
-            "warnings": list(warnings),
+            "warnings": [warning.text for warning in warnings],
+            "warning_codes": [str(warning.code) for warning in warnings],
         }
 
     def _describe_payload(self, payload: Any, content_type: str | None) -> Record:
@@ -283,10 +284,6 @@ class Capture:
         """Record that a recovered task was discarded before it ran. `text` tells an operator what to do."""
         self.spool.add({"kind": "refusal", "token": token, "type": task_name, "code": code, "text": text})
         self.wakeup.set()
-
-    def add_success(self, task_id: str) -> None:
-        """Record that a task has succeeded after a redelivery. Another delivery may have a letter."""
-        self.spool.add({"kind": "success", "id": task_id, "succeeded_at": datetime.now(UTC).isoformat()})
 
     def adopt_records(self) -> None:
         """Take over the records that this service has left in other spools, and log those that may be another's."""
@@ -345,6 +342,11 @@ def describe_decode_error(error: Exception) -> Failure:
     missing = _MISSING_CODE.match(safe_str(cause))
     summary = f"{qualified_name(type(error))}: The body cannot be decoded ({class_name(cause)})."
     return Failure(message=f"{summary} {missing[0]}" if missing else summary)
+
+
+def get_body_bytes(body: Any, encoding: str | None) -> bytes:
+    """Return a message's body as it was sent. The AMQP client decodes text."""
+    return body.encode(encoding or "utf-8") if isinstance(body, str) else bytes(body or b"")
 
 
 def encode_body(body: bytes) -> Record:

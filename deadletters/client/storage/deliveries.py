@@ -28,14 +28,20 @@ from kombu.message import Message
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import ORIGINAL_PROPERTY
 from deadletters.client.storage import journal
-from deadletters.client.storage.capture import Capture
+from deadletters.client.storage.capture import Capture, get_body_bytes
 from deadletters.client.storage.deaths import Deaths
 from deadletters.client.storage.journal import Entry, Journal, Slot
 from deadletters.client.storage.spool import Record, Spool, create_record_id
 from deadletters.common.calls import describe_parameters
+from deadletters.common.digests import compute_message_digest
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
-from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
+from deadletters.common.failures.warnings import (
+    BROKER_HAS_TASK_WARNING,
+    WORKER_DIED_WARNING,
+    LetterWarning,
+    WarningCode,
+)
 
 log = logging.getLogger("deadletters.client")
 
@@ -117,12 +123,12 @@ class Deliveries:
             self._warn_about_write(error)
         return delivery
 
-    def end(self, delivery: Delivery, state: str) -> None:
+    def end(self, delivery: Delivery, state: str, *, has_logged_error: bool = False) -> None:
         """Erase a delivery here and on the dashboard. Its failure or receipt must be in the spool already."""
         if self.active.pop(delivery.record_id, None) is None:
             return
         if delivery.is_reported:
-            self.capture.spool.add(_describe_end(delivery.values, state))
+            self.capture.spool.add(_describe_end(delivery.values, state, has_logged_error=has_logged_error))
         slot, delivery.slot = delivery.slot, None
         if slot and (current := self.journal) and slot[0] == current.path:
             try:
@@ -184,8 +190,7 @@ class Deliveries:
         """Store a task that has reached the cap. Return True if it is on the disk, so that the broker may forget it."""
         # The ID is derived from the last death's, so the record sorts after it and a redelivery repeats it.
         nanoseconds, _, suffix = deaths[-1].partition("-")
-        warnings = [CRASH_LOOP_WARNING % len(deaths), *values["warnings"]]
-        values = values | {"record_id": f"{int(nanoseconds) + 1}-{suffix}", "warnings": warnings}
+        values = values | {"record_id": f"{int(nanoseconds) + 1}-{suffix}", "deaths": len(deaths)}
         record = self._describe(Entry(values, is_acknowledged=True), self.worker, payload, SourceReason.CRASH_LOOP)
         try:
             self.capture.spool.store(record | {"failed_at": datetime.now(UTC).isoformat()})
@@ -220,7 +225,7 @@ class Deliveries:
                     self._warn("damage", f"The journal {path} of a dead worker was damaged. A task may have no letter.")
                 elif "worker" in entry.values:
                     worker = entry
-                elif entry.progress in (journal.SUCCEEDED, journal.RETRIED):
+                elif entry.progress in (journal.SUCCEEDED, journal.LOGGED_ERROR, journal.RETRIED):
                     for record in _describe_finished(entry):
                         spool.store(record)
                     deaths.reset(entry.values["task"])
@@ -260,7 +265,12 @@ class Deliveries:
             attempts=values["retries"] + 1,
             warnings=[
                 WORKER_DIED_WARNING,
-                *values["warnings"],
+                *(
+                    [LetterWarning(WarningCode.OTHER, CRASH_LOOP_WARNING % values["deaths"])]
+                    if "deaths" in values
+                    else []
+                ),
+                *(LetterWarning(WarningCode.WORKFLOW, text) for text in values["warnings"]),  # A journal has no others.
                 *([] if entry.is_acknowledged else [BROKER_HAS_TASK_WARNING]),
             ],
         )
@@ -305,16 +315,33 @@ def _get_start(values: dict[str, Any]) -> str:
     return datetime.fromtimestamp(int(values["record_id"].partition("-")[0]) / 1e9, UTC).isoformat()
 
 
-def _describe_end(values: dict[str, Any], state: str) -> Record:
-    return {"kind": "ended", "running_id": values["record_id"], "id": values["task"][1], "state": state}
+def _describe_end(values: dict[str, Any], state: str, *, has_logged_error: bool) -> Record:
+    record = {"kind": "ended", "running_id": values["record_id"], "id": values["task"][1], "state": state}
+    return record | {"has_logged_error": has_logged_error}
+
+
+def describe_success(values: dict[str, Any], *, has_logged_error: bool) -> Record:
+    """Return the record of a task that has returned after a redelivery. Another delivery may have a letter."""
+    task_name, task_id, token = values["task"]
+    body, _, encoding, _, _, delivery_info = values["message"]
+    queue = next(iter(values["queues"]), delivery_info.get("exchange"))
+    return {
+        "kind": "success",
+        "id": task_id,
+        "succeeded_at": datetime.now(UTC).isoformat(),
+        # A recovery has a receipt, and says nothing about the original message.
+        "digest": None if token else compute_message_digest(task_name, queue, get_body_bytes(body, encoding)),
+        "has_logged_error": has_logged_error,
+    }
 
 
 def _describe_finished(entry: Entry) -> Iterator[Record]:
     """Yield the records of a task that finished just before its worker died."""
-    values, has_succeeded = entry.values, entry.progress == journal.SUCCEEDED
-    task_name, task_id, token = values["task"]
+    values, has_succeeded = entry.values, entry.progress != journal.RETRIED
+    has_logged_error = entry.progress == journal.LOGGED_ERROR
+    task_name, _, token = values["task"]
     if has_succeeded and values["needs_receipt"]:
         yield {"kind": "receipt", "token": token, "type": task_name, "succeeded_at": _get_start(values)}
     if has_succeeded and values["follows_delivery"]:
-        yield {"kind": "success", "id": task_id, "succeeded_at": _get_start(values)}
-    yield _describe_end(values, states.SUCCESS if has_succeeded else states.RETRY)
+        yield describe_success(values, has_logged_error=has_logged_error) | {"succeeded_at": _get_start(values)}
+    yield _describe_end(values, states.SUCCESS if has_succeeded else states.RETRY, has_logged_error=has_logged_error)

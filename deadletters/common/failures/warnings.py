@@ -1,6 +1,11 @@
-"""The warnings of workers that the dashboard recognises by their text."""
+"""The warnings of letters. A code decides the effect of a warning, and its text is only displayed."""
 
 from enum import StrEnum
+from typing import NamedTuple
+
+# The `delivery` of a stored warning names the evidence that clears it. For a recovery, it is the token's cycle.
+ORIGINAL_MESSAGE = "original"
+LOST_DELIVERIES = "lost"
 
 
 class WarningCode(StrEnum):
@@ -10,6 +15,7 @@ class WarningCode(StrEnum):
     MAY_HAVE_RUN = "may_have_run"
     MAY_BE_RUNNING = "may_be_running"
     IN_FLIGHT = "in_flight"
+    SENT_AGAIN = "sent_again"
     DONE_BEFORE = "done_before"
     HAS_COPY = "has_copy"
     WORKFLOW = "workflow"
@@ -17,18 +23,29 @@ class WarningCode(StrEnum):
     OTHER = "other"
 
 
-# A probe of an operator's run can gain these and still be sent again.
-CAUGHT_WARNING = (
-    "The task handled an error itself, so it may have done some or all of its work. Recovery runs the whole task again."
-)
-WORKFLOW_SENT_WARNING = (
-    "The task returned, so Celery has continued its workflow. Recovery runs the task without the later steps, which do "
-    "not get its new result. A worker with Deadletters 0.1.0 would repeat them."
-)
+class LetterWarning(NamedTuple):
+    """A sentence that an operator should read before recovering a letter, and its `WarningCode`."""
 
-# The dashboard removes each of these when it stops being true.
-WORKER_DIED_WARNING = "The task's outcome is unknown. It may have done some or all of its work before its worker died."
-BROKER_HAS_TASK_WARNING = (
+    code: str
+    text: str
+
+
+CAUGHT_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN,
+    "The task handled an error itself, so it may have done some or all of its work. "
+    "Recovery runs the whole task again.",
+)
+WORKFLOW_SENT_WARNING = LetterWarning(
+    WarningCode.WORKFLOW,
+    "The task returned, so Celery has continued its workflow. Recovery runs the task without the later steps, which do "
+    "not get its new result. A worker with Deadletters 0.1.0 would repeat them.",
+)
+WORKER_DIED_WARNING = LetterWarning(
+    WarningCode.MAY_HAVE_RUN,
+    "The task's outcome is unknown. It may have done some or all of its work before its worker died.",
+)
+BROKER_HAS_TASK_WARNING = LetterWarning(
+    WarningCode.IN_FLIGHT,
     "The broker may still have this task and deliver it again. Recovery could then run it twice. If that delivery "
-    "succeeds, this letter closes by itself."
+    "succeeds, this letter closes by itself.",
 )

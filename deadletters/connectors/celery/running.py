@@ -96,7 +96,7 @@ def find_lost_tasks() -> bool:
         try:
             with statement_timeout(6 * TIMEOUT_SECONDS):
                 records = [parse_record(json.loads(bytes(row.record or b""))) for row in lost.filter(key=key)]
-                store_records(connectors[source], build_batch(records))
+                store_records(connectors[source], build_batch(records, is_inferred=True))
         except Exception as error:  # Its text could quote the arguments.
             log.error("lost_task_not_stored", source=source, error=type(error).__name__)
             running.filter(key=key).set_missed_checks(0)  # The others go first.

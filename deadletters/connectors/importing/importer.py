@@ -15,10 +15,11 @@ from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors import destinations
-from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt
-from deadletters.connectors.importing import deaths
+from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt, Success
+from deadletters.connectors.importing import deaths, evidence
 from deadletters.connectors.importing.salvage import store_or_salvage
-from deadletters.connectors.importing.storage import ImportOutcome, lock_imports, save_successes, warn_of_successes
+from deadletters.connectors.importing.storage import ImportOutcome, find_succeeded_letters, lock_imports
+from deadletters.connectors.importing.successes import save_successes
 from deadletters.connectors.receipts import find_tokens, store_receipts, store_refusals
 from deadletters.models import ConnectorState, DeadLetter
 from queues.logs import get_logger
@@ -193,7 +194,8 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     has_deliveries = batch.endings or any(message.is_death for message in batch.messages)
     if batch.successes or (batch.messages and (receipts or batch.refusals or has_deliveries)):
         lock_imports(connector, batch.messages)
-    succeeded_ids = save_successes(connector, batch.successes)
+    successes = [Success(each) if isinstance(each, str) else each for each in batch.successes]
+    save_successes(connector.name, successes)
     messages, letter_ids = deaths.update_deliveries(connector.name, batch)
     if batch.refusals or (batch.messages and receipts):
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
@@ -209,9 +211,7 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     stored = store_or_salvage(connector, messages)
     store_receipts(connector, receipts)
     store_refusals(connector, batch.refusals)
-    letter_ids += warn_of_successes(connector, succeeded_ids)
-    letter_ids += [message.dead_letter_id for message in stored if message.outcome is ImportOutcome.REOPENED]
-    deaths.settle_letters(connector.name, letter_ids)
+    evidence.settle([*letter_ids, *find_succeeded_letters(connector, successes)])
     return Counter(message.outcome for message in stored)
 
 

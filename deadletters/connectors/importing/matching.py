@@ -27,6 +27,7 @@ from uuid import UUID, uuid5
 from uuid_utils.compat import uuid7
 
 from deadletters.client.messaging.messages import CELERY_FORMAT, RECOVERED_TASK_HEADER, get_sent_parameters
+from deadletters.common.digests import compute_message_digest
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
@@ -104,15 +105,14 @@ class Arrival(NamedTuple):
             message = replace(message, type=task.name)
         if parameters := get_sent_parameters(message.headers, key):  # The worker's own names may not fit this body.
             message = replace(message, parameters=parameters)
-        names = [message.type, queue or None, *([message.variant] if message.variant else [])]
-        digest = sha256(json.dumps(names).encode() + body).hexdigest()
+        digest = compute_message_digest(message.type, queue, body, message.variant)
         source_id = get_source_id(key) if key else uuid7()
         return cls(
             message=message,
             identity=_escape(message.identity) if message.identity else None,
             digest=digest,
             source_id=source_id,
-            fallback_id=UUID(int=source_id.int ^ int(digest[:32], 16)),
+            fallback_id=get_fallback_id(source_id, digest),
             import_key=uuid5(NAMESPACE, json.dumps([message.identity, message.token, message.failure_id], default=str)),
             token=token,
             side=side,
@@ -300,6 +300,11 @@ def identify_broker_task(message: ImportedMessage, kind: SourceKind) -> tuple[st
 def get_source_id(identity: str) -> UUID:
     escaped = _escape(identity)
     return as_uuid(escaped) or uuid5(NAMESPACE, escaped)
+
+
+def get_fallback_id(source_id: UUID, digest: str) -> UUID:
+    """Return `Arrival.fallback_id`. Given that ID, it returns the source ID."""
+    return UUID(int=source_id.int ^ int(digest[:32] or "0", 16))
 
 
 def _escape(identity: str) -> str:

@@ -5,20 +5,22 @@ be newer than this code.
 """
 
 import json
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import zip_longest
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from deadletters import legacy_facts
+from deadletters import legacy_facts, legacy_warnings
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
 from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import DEATH_REASONS, SOURCE_REASONS, SourceReason
-from deadletters.common.failures.warnings import WORKER_DIED_WARNING
+from deadletters.common.failures.warnings import WORKER_DIED_WARNING, LetterWarning, WarningCode
 from deadletters.common.text import excerpt
 from deadletters.connectors.base import Batch, Ending, ImportedMessage, Receipt, Refusal, Success
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
@@ -43,6 +45,7 @@ _FAILURE_FIELDS = {
     "source_reason": str,
     "message_format": str,
     "warnings": list,
+    "warning_codes": list,
     "worker": str,
     "is_rejected": bool,
 }
@@ -101,10 +104,11 @@ def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
         case "refusal":
             return Refusal(**read_fields(record, dict.fromkeys(Refusal._fields, str), required=Refusal._fields))
         case "success":
-            values = read_fields(record, {"id": str, "succeeded_at": str}, required=("id",))
-            return Success(values["id"], _read_utc_time(values, "succeeded_at"))
+            return _parse_success(record)
         case "ended":
-            values = read_fields(record, {"running_id": str, "state": str}, required=("running_id", "state"))
+            values = read_fields(
+                record, {"running_id": str, "state": str, "has_logged_error": bool}, required=("running_id", "state")
+            )
             if values["state"] not in ENDED_STATES:
                 raise ValueError(f'"state" must be one of {", ".join(ENDED_STATES)}')
             return Ending(**values)
@@ -162,15 +166,15 @@ def read_message(values: Mapping[str, Any], payload: bytes | None) -> dict[str, 
 
 def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
     values = legacy_facts.complete_record(read_fields(record, _FAILURE_FIELDS))
-    if not all(isinstance(warning, str) for warning in values.get("warnings", [])):
-        raise ValueError("each warning must be a string")
+    warnings = _read_warnings(values)
     # Some languages send every field that they know, as null.
     has_payload = record.get("payload") is not None or ("payload" in record and not {"body", "body_base64"} & {*values})
     message = read_message(values, dump_json(record["payload"]).encode() if has_payload else None)
     if values.get("source_reason") in DEATH_REASONS:
         message["failed_at"] = _read_utc_time(values, "failed_at")
         # A warning stops automatic recovery, which must not depend on the worker.
-        values["warnings"] = list(dict.fromkeys([WORKER_DIED_WARNING, *values.get("warnings", [])]))
+        if not any(warning.code == WarningCode.MAY_HAVE_RUN for warning in warnings):
+            warnings.insert(0, WORKER_DIED_WARNING)
     is_task = values.get("message_format") == CELERY_FORMAT
     reason = values["reason"] if values.get("reason") in _REASONS else FailureReason.UNKNOWN
     return ImportedMessage(
@@ -185,8 +189,26 @@ def _parse_failure(record: Mapping[str, Any]) -> ImportedMessage:
         reason=SOURCE_REASONS.get(values.get("source_reason", ""), reason),
         is_rejected=values.get("is_rejected", False),
         imported_from=values.get("worker", ""),
-        warnings=values.get("warnings", [])[:MAX_WARNINGS],
+        warnings=warnings,
     )
+
+
+def _read_warnings(values: Mapping[str, Any]) -> list[LetterWarning]:
+    texts, codes = values.get("warnings", []), values.get("warning_codes", [])
+    if not all(isinstance(text, str) for text in texts):
+        raise ValueError("each warning must be a string")
+    if not codes:
+        return [legacy_warnings.translate(text) for text in dict.fromkeys(texts)]
+    # Faulty codes are no reason to refuse a failure.
+    return [LetterWarning(str(code), text or str(code)) for code, text in zip_longest(codes, texts)]
+
+
+def _parse_success(record: Mapping[str, Any]) -> Success:
+    types = {"id": str, "succeeded_at": str, "digest": str, "has_logged_error": bool}
+    values = read_fields(record, types, required=("id",))
+    if (digest := values.get("digest", "")) and not re.fullmatch("[0-9a-f]{64}", digest):
+        raise ValueError('"digest" must be a SHA-256 hash in lower-case hexadecimal')
+    return Success(values["id"], _read_utc_time(values, "succeeded_at"), digest, values.get("has_logged_error", False))
 
 
 def _read_time(values: Mapping[str, Any], name: str) -> datetime | None:

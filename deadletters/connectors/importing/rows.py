@@ -16,6 +16,7 @@ from deadletters.common.calls import get_parameters
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure, Subject
 from deadletters.common.failures.json_safe import SizeLimit, to_json_safe
 from deadletters.common.failures.reasons import SourceReason
+from deadletters.common.failures.warnings import LOST_DELIVERIES, ORIGINAL_MESSAGE, LetterWarning, WarningCode
 from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
@@ -28,6 +29,7 @@ from deadletters.connectors.importing.matching import (
     Candidate,
     Match,
 )
+from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.sightings import Side, Sightings
 from deadletters.connectors.receipts import IssuedToken
 from deadletters.errors.error_lines import MAX_LINE_LENGTH, mask_error_line
@@ -50,6 +52,7 @@ _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 _MAX_NOTICE_LENGTH = 1_000
+_WARNING_CODES = frozenset(WarningCode)
 _REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)  # Above those of the client.
 
 
@@ -66,6 +69,7 @@ class RowBuilder:
     def build(self, arrival: Arrival, match: Match) -> dict[str, Any]:
         row, letter = self.describe_message(arrival, match.letter), match.letter
         row |= {"source_id": match.source_id, "import_key": arrival.import_key, "is_new": letter is None}
+        row |= self.describe_delivery(arrival, match, row["warnings"])
         if sightings := _update_sightings(arrival, match):
             row["origin"]["sightings"] = sightings._asdict()
         if letter is None:
@@ -76,11 +80,41 @@ class RowBuilder:
         if arrival.digest != letter.digest and not letter.has_body(arrival.message.body):
             row["decoded"] = None  # The letter keeps its body, which this does not describe.
         if is_foreign and arrival.side is Side.BROKER and letter.side:
-            row["origin"].pop("warnings", None)  # They are about a redelivery by this connector.
+            row["warnings"] = None  # They are about a redelivery by this connector.
         if match.counterpart:
             number = match.counterpart.occurrence_number
             return row | {"event_data": None, "number": number, "is_from_worker": arrival.side is Side.WORKER}
         return row | self.describe_recovery(arrival.message, letter, match.token)
+
+    def describe_delivery(self, arrival: Arrival, match: Match, reported: list[LetterWarning | str]) -> dict[str, Any]:
+        """Return the warnings to store, and the facts with which `evidence` clears those of other reports."""
+        message, failed_at = arrival.message, None
+        # A broker's time can be that of an earlier failure, so the time of the import replaces it.
+        if arrival.side is not Side.BROKER and message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
+            failed_at = message.failed_at.astimezone(UTC).isoformat()
+        warnings: list[dict[str, Any]] = []
+        codes = set()
+        for each in reported:
+            code, text = ("", each) if isinstance(each, str) else each
+            code = code if code in _WARNING_CODES else WarningCode.OTHER
+            if len(warnings) >= MAX_WARNINGS and code in codes:
+                continue
+            warning: dict[str, Any] = {"code": code, "text": self.excerpt(mask_tokens(text), _MAX_NOTICE_LENGTH)}
+            if code == WarningCode.IN_FLIGHT:
+                delivery = str(match.token.cycle) if match.token else ORIGINAL_MESSAGE
+                warning |= {"delivery": delivery, "failed_at": failed_at}
+            elif code == WarningCode.MAY_HAVE_RUN and message.is_death and code not in codes:
+                warning["delivery"] = LOST_DELIVERIES
+            elif code == WarningCode.MAY_NOT_RETURN:
+                warning["has_receipts"] = self.connector.sends_receipts
+            warnings.append(warning)
+            codes.add(code)
+        return {
+            "warnings": warnings or None,
+            "reported_at": failed_at,
+            "is_dequeued": WarningCode.IN_FLIGHT not in codes,
+            "token_id": match.token and match.token.id,
+        }
 
     def describe_recovery(
         self, message: ImportedMessage, letter: Candidate, token: IssuedToken | None
@@ -88,7 +122,6 @@ class RowBuilder:
         """Return the keys that tell `deadletters_import` which recovery of the letter has failed, if any."""
         if token:
             return {
-                "token_id": token.id,
                 "token_cycle": token.cycle,
                 "ends_recovery": True,
                 "item_id": token.item_id,
@@ -130,8 +163,7 @@ class RowBuilder:
 
         destination, unrecoverable_reason = message.destination or None, message.unrecoverable_reason
         if destination and destination != self.excerpt(destination, _MAX_NOTICE_LENGTH):
-            destination = None
-            unrecoverable_reason = "The name of its destination is too long or has control characters."
+            destination, unrecoverable_reason = None, ""  # An operator can choose another.
         warnings = list(message.warnings)
         if f'{{"{typed_json.APPROXIMATE}":' in json.dumps(metadata):
             warnings.append("A header or property could not be stored exactly. Recovery sends it as text.")
@@ -143,7 +175,6 @@ class RowBuilder:
             "call": arrival.task and compute_digest(arrival.task, message.body, headers),
             "imported_from": self.excerpt(message.imported_from, _MAX_NOTICE_LENGTH),
             "unrecoverable_reason": self.excerpt(unrecoverable_reason, _MAX_NOTICE_LENGTH),
-            "warnings": [self.excerpt(warning, _MAX_NOTICE_LENGTH) for warning in warnings],
             "is_read_only": not self.connector.supports_edits,
             "route": message.route and message.route._replace(imported=destination or "").as_json(),
             "side": arrival.side,
@@ -170,6 +201,7 @@ class RowBuilder:
             "decoded": worker_view,
             "metadata": metadata,
             "origin": {key: value for key, value in origin.items() if value},
+            "warnings": warnings,
             "failure_reason": int(message.failure_reason),
             "source_reason": message.reason if isinstance(message.reason, SourceReason) else None,
             "error_text": failure.text if message.failure else None,

@@ -3,37 +3,41 @@
 import json
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from enum import StrEnum
 from typing import NamedTuple
 from uuid import UUID
 
-from django.contrib.postgres.aggregates import ArrayAgg
 from django.db import transaction
 from django.db.models import F, Q
 from django.db.models.fields.json import KT
 from django.db.models.functions import Now
 
-from deadletters.common.failures.reasons import SourceReason
-from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind, Success
-from deadletters.connectors.importing import deaths
+from deadletters.connectors.importing import deaths, evidence
 from deadletters.connectors.importing.matching import (
     Arrival,
     Effect,
     Matcher,
+    get_fallback_id,
     get_source_id,
     identify_broker_task,
 )
 from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
-from deadletters.connectors.importing.warnings import COPY_WARNING, SUCCESS_WARNING, add_warning, remove_warning
 from deadletters.connectors.receipts import find_tokens
 from deadletters.core import wakeups
-from deadletters.models import ConnectorState, DeadLetter, MessageSuccess, RemoteSource
+from deadletters.models import ConnectorState, DeadLetter, MessageSuccess
 from deadletters.subjects import erased, holds, scan
 from queues import hooks
 from queues.db import execute, fetch_all, fetch_value, uuid_array
+
+COPY_WARNING = LetterWarning(
+    WarningCode.HAS_COPY,
+    "This task also has a letter from its broker's dead-letter queue. Recover only one of the two.",
+)
 
 
 class ImportOutcome(StrEnum):
@@ -61,6 +65,9 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     lock_imports(connector, messages)
     tokens = find_tokens((message.token for message in messages), connector)
     arrivals = [Arrival.build(message, tokens.get(parse_token(message.token)), connector.kind) for message in messages]
+    for index in () if connector.kind.is_trusted else _find_broker_copies(arrivals):
+        message = arrivals[index].message
+        arrivals[index] = arrivals[index]._replace(message=replace(message, warnings=[COPY_WARNING, *message.warnings]))
     results: dict[int, StoredMessage] = {}
     pending = dict(enumerate(arrivals))
     while pending:  # Each pass stores at least the first message.
@@ -68,10 +75,17 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
         pending = {index: arrival for index, arrival in pending.items() if index not in results}
 
     deaths.link_letters(connector.name, ((messages[index], result.dead_letter_id) for index, result in results.items()))
-    remove_warning(_find_dequeued(arrivals, results), BROKER_HAS_TASK_WARNING)
-    add_warning((results[index].dead_letter_id for index in _find_succeeded(connector, arrivals)), SUCCESS_WARNING)
-    if not connector.kind.is_trusted:
-        add_warning((results[index].dead_letter_id for index in _find_broker_copies(arrivals)), COPY_WARNING)
+    successes = MessageSuccess.objects.filter(source_id__in=[arrival.source_id for arrival in arrivals])
+    succeeded = set(successes.values_list("source_id", flat=True))
+    evidence.settle(
+        {
+            result.dead_letter_id
+            for index, result in results.items()
+            if result.outcome is not ImportOutcome.CREATED
+            or messages[index].is_death
+            or arrivals[index].source_id in succeeded
+        }
+    )
 
     letter_ids = list(dict.fromkeys(result.dead_letter_id for result in results.values()))
     scan.apply_on_arrival(letter_ids)
@@ -138,70 +152,27 @@ def try_lock_source(connector: Connector) -> bool:
     return bool(fetch_value(sql, [connector.name]))
 
 
-def save_successes(connector: Connector, successes: Sequence[Success | str]) -> list[UUID]:
-    """Remember the latest success of each message, for later letters, and return the messages' source IDs.
-
-    The caller has called `lock_imports`, so that a concurrent import of the failure cannot miss the success.
-    """
-    reports = [Success(each) if isinstance(each, str) else each for each in successes]
-    reported = [(get_source_id(identity), time) for identity, time in reports]
-    known = MessageSuccess.objects.filter(connector=connector.name, source_id__in=list(dict(reported)))
-    times = dict(known.values_list("source_id", "succeeded_at"))
-    for source_id, time in reported:
-        times[source_id] = max(filter(None, [time, times.get(source_id)]), default=None)
-    MessageSuccess.objects.bulk_create(
-        [MessageSuccess(source_id=key, connector=connector.name, succeeded_at=time) for key, time in times.items()],
-        update_conflicts=True,
-        unique_fields=["source_id", "connector"],
-        update_fields=["imported_at", "succeeded_at"],
-    )
-    return list(times)
-
-
-def warn_of_successes(connector: Connector, source_ids: Sequence[UUID]) -> list[UUID]:
-    """Warn on the letters of messages that have succeeded without a token, and return the letters' IDs."""
-    if not source_ids:
+def find_succeeded_letters(connector: Connector, successes: Sequence[Success]) -> list[UUID]:
+    """Return the letters that have the ID of one of the successes, and that the connector may change."""
+    if not successes:
         return []
+    source_ids = [get_source_id(success.identity) for success in successes]
+    source_ids += [get_fallback_id(get_source_id(each.identity), each.digest) for each in successes if each.digest]
     sources = Q(source_table=connector.name)
     if connector.kind is SourceKind.WORKER:
         sources |= Q(origin__side=Side.BROKER)
     letters = DeadLetter.objects.filter(sources, pk__in=_find_imported(source_ids))
-    letter_ids = list(letters.values_list("pk", flat=True))
-    add_warning(letter_ids, SUCCESS_WARNING)
-    return letter_ids
+    return list(letters.values_list("pk", flat=True))
 
 
-def _find_dequeued(arrivals: Sequence[Arrival], results: dict[int, StoredMessage]) -> list[UUID]:
-    """Return the letters whose task the broker has delivered again, and for the last time."""
-    latest = {
-        result.dead_letter_id: arrivals[index].message
-        for index, result in sorted(results.items())
-        if result.outcome is ImportOutcome.REOPENED and arrivals[index].side
-    }
-    # The failure of a recovery's first delivery says nothing about the original message.
-    return [
-        letter_id
-        for letter_id, message in latest.items()
-        if BROKER_HAS_TASK_WARNING not in message.warnings
-        and (not message.token or message.reason is SourceReason.CRASH_LOOP)
-    ]
-
-
-def _find_succeeded(connector: Connector, arrivals: Sequence[Arrival]) -> list[int]:
-    """Return the indexes of the messages that `save_successes` has seen. A remote source speaks only for itself."""
-    successes = MessageSuccess.objects.filter(source_id__in=[arrival.source_id for arrival in arrivals])
-    successes = successes.filter(Q(connector=connector.name) | ~Q(connector__in=RemoteSource.objects.values("name")))
-    sources = dict(successes.values_list("source_id").annotate(names=ArrayAgg("connector")))
-    return [
-        index
-        for index, arrival in enumerate(arrivals)
-        if (names := sources.get(arrival.source_id)) and (connector.name in names or arrival.side is Side.BROKER)
-    ]
+def _may_be_dead_lettered(message: ImportedMessage) -> bool:
+    codes = (warning.code for warning in message.warnings if isinstance(warning, LetterWarning))
+    return message.is_rejected or WarningCode.IN_FLIGHT in codes
 
 
 def _find_broker_copies(arrivals: Sequence[Arrival]) -> list[int]:
-    """Return the indexes of the rejected tasks that have a broker's letter, which a remote source may not change."""
-    rejected = {index: arrival for index, arrival in enumerate(arrivals) if arrival.message.is_rejected}
+    """Return the indexes of the tasks that have a broker's letter, which a remote source may not change."""
+    rejected = {index: arrival for index, arrival in enumerate(arrivals) if _may_be_dead_lettered(arrival.message)}
     if not rejected:
         return []
     ids = _find_imported([key for arrival in rejected.values() for key in arrival.ids])

@@ -12,7 +12,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import sha256
 from ssl import CERT_REQUIRED
 from typing import Any
@@ -30,6 +30,7 @@ from amqp.exceptions import (
     ResourceLocked,
 )
 
+from deadletters import legacy_warnings
 from deadletters.client.messaging.messages import (
     ARGUMENT_HEADERS,
     RECOVERED_TASK_HEADER,
@@ -38,6 +39,7 @@ from deadletters.client.messaging.messages import (
     restart_task,
 )
 from deadletters.common.failures.reasons import FailureReason
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.publisher import MAX_NAME_BYTES, disconnect, open_channel
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
@@ -71,13 +73,15 @@ MAX_LOOKUP_BYTES = 200
 REQUEUED_HEADER = "deadletters-requeued"
 """The exchange and routing key of a dead letter that an import has moved to the end of its queue."""
 
-REPEAT_WARNING = (
+REPEAT_WARNING = LetterWarning(
+    WarningCode.HAS_COPY,
     "An import was interrupted after it had stored a message with this body. This may be the same failure again, "
-    "so check that it has not been recovered already."
+    "so check that it has not been recovered already.",
 )
-UNPAIRED_TASK_WARNING = (
+UNPAIRED_TASK_WARNING = LetterWarning(
+    WarningCode.HAS_COPY,
     "This Celery task uses protocol 1 with a serializer other than JSON. If its worker captures failures, the task "
-    "also has a letter from the Celery connector. Recover only that letter."
+    "also has a letter from the Celery connector. Recover only that letter.",
 )
 
 _ID_HEADERS = ("ce-id", "NServiceBus.MessageId")
@@ -282,17 +286,15 @@ class RabbitMQConnector(BrokerConnector):
             raise ConnectorError(self._describe_error(error)) from error
 
     def rebuild_route(
-        self, destination: str, origin: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any]
+        self,
+        destination: str,
+        queue: str,
+        warnings: Sequence[str],
+        headers: Mapping[str, Any],
+        properties: Mapping[str, Any],
     ) -> Route:
-        warnings = " ".join(origin.get("warnings", ()))
-
-        def count_consumers(queue: str) -> int | None:
-            """Repeat the broker's answer at the time of the import, of which the warnings are the only record."""
-            if f'It expired in "{queue}"' in warnings:
-                return 0
-            return 1 if queue == destination or f'It failed in "{queue}"' in warnings else None
-
-        diagnosis = diagnose(headers, origin["imported_from"], count_consumers, self.queues)
+        count_consumers = partial(legacy_warnings.count_consumers, warnings, destination)
+        diagnosis = diagnose(headers, queue, count_consumers, self.queues)
         return _build_route(diagnosis, headers, properties, properties.get("routing_keys", ()))
 
     def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
@@ -574,7 +576,7 @@ def _build_route(
 
 def _plan_route(
     session: _Session, delivery: _Delivery, diagnosis: Diagnosis, destination: str
-) -> tuple[dict[str, Any], list[str]]:
+) -> tuple[dict[str, Any], list[LetterWarning]]:
     """Return the properties that route a recovery as the message was routed, and any warnings about it."""
     warnings, is_celery_task = [], bool(get_task_id(delivery.headers, delivery.body, delivery.properties))
     if diagnosis.queue not in ("", destination):
@@ -588,24 +590,29 @@ def _plan_route(
     is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_name
     risk = "If it fails again, it may not return to the dead-letter queue."
     if is_routed_by_key and not diagnosis.routing_keys:
-        warnings.append(f"Its original routing key was not recorded. {risk}")
+        text = f"Its original routing key was not recorded. {risk}"
+        warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
     elif is_routed_by_key and (taken := set(keys) - set(usable_keys)):
-        warnings.append(f'It is sent without the routing key "{min(taken)}", which may be the name of a queue. {risk}')
+        text = f'It is sent without the routing key "{min(taken)}", which may be the name of a queue. {risk}'
+        warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
     if set(usable_keys) - {destination} and has_retry_loop(delivery.headers, destination):
-        warnings.append(
+        text = (
             f'Recovery adds the routing key "{destination}". If the message is retried through an exchange, other '
             "queues whose bindings match that key get a copy."
         )
+        warnings.append(LetterWarning(WarningCode.OTHER, text))
     counters = [name for name in remove_failure_headers(delivery.headers) if _RETRY_HEADER.search(str(name))]
     if counters and usable_keys and usable_keys[0] != destination and not is_celery_task:
-        warnings.append(
+        text = (
             f'The header "{counters[0]}" suggests that its consumer publishes retries. Recovery uses the default '
             "exchange, so a retry is lost if it is published to the exchange and routing key of the delivery."
         )
+        warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
 
     route: dict[str, Any] = {"routing_keys": usable_keys}
     if "expiration" in delivery.properties and not is_celery_task:
-        warnings.append("It can expire in its destination, and is then lost unless that queue dead-letters it.")
+        text = "It can expire in its destination, and is then lost unless that queue dead-letters it."
+        warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
     elif diagnosis.expiration:
         route["expiration"] = diagnosis.expiration
     return route, warnings

@@ -12,9 +12,11 @@ from functools import cache, partial
 from http import HTTPStatus
 from typing import Any
 
+from deadletters import legacy_warnings
 from deadletters.client.messaging.messages import ARGUMENT_HEADERS, get_own_token, restart_task
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector, Destinations
@@ -40,7 +42,9 @@ ASSUMED_MAX_BYTES = 256 * 1024
 
 TOKEN_BYTES = 64
 """The size of the token's attribute, including its name and type."""
-NO_ROOM_WARNING = "This message has no room for a token. If it fails again, it will appear as a new letter."
+NO_ROOM_WARNING = LetterWarning(
+    WarningCode.HAS_COPY, "This message has no room for a token. If it fails again, it will appear as a new letter."
+)
 
 WAIT_SECONDS = 1
 """A long poll asks all of a queue's servers, so an empty reply means that the queue is empty."""
@@ -145,14 +149,19 @@ class SQSConnector(BrokerConnector):
             yield Batch(warnings=warnings, is_incomplete=is_incomplete)
 
     def rebuild_route(
-        self, destination: str, origin: Mapping[str, Any], headers: Mapping[str, Any], properties: Mapping[str, Any]
+        self,
+        destination: str,
+        queue: str,  # noqa: ARG002 - part of the interface
+        warnings: Sequence[str],
+        headers: Mapping[str, Any],
+        properties: Mapping[str, Any],
     ) -> Route:
-        was_guessed = any("may have failed elsewhere" in warning for warning in origin.get("warnings", ()))
+        was_guessed = legacy_warnings.was_source_guessed(warnings)
         return _build_route(headers, properties, [destination] if was_guessed else [])._replace(doubt="")
 
     def _find_route(
         self, message: Mapping[str, Any], queue: str, list_sources: Callable[[str], list[str]]
-    ) -> tuple[Route, list[str]]:
+    ) -> tuple[Route, list[LetterWarning]]:
         """Return the route of a message, and any warnings about it."""
         reported = _get_source_queue(message["Attributes"])
         sources = [reported] if reported else list_sources(queue)
@@ -163,12 +172,14 @@ class SQSConnector(BrokerConnector):
         if destination is None:
             return route, []
         if len(sources) > 1 and len(self.rules[queue]) == 1:
-            warnings.append(f'Several queues use "{queue}", so it may not have failed in its destination.')
+            text = f'Several queues use "{queue}", so it may not have failed in its destination.'
+            warnings.append(LetterWarning(WarningCode.ROUTE, text))
         if destination not in sources and not any(destination in list_sources(other) for other in self.queues):
-            warnings.append(
+            text = (
                 f'"{destination}" has no known redrive policy that leads to an imported queue. If this message fails '
                 "again, it may not return."
             )
+            warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
         return route, warnings
 
     def _list_sources(self, queue: str) -> list[str]:
@@ -274,7 +285,7 @@ def _build_route(headers: Mapping[str, Any], system_attributes: Mapping[str, Any
 
 
 def _convert(
-    message: Mapping[str, Any], queue: str, route: Route, warnings: list[str], size_limit: int
+    message: Mapping[str, Any], queue: str, route: Route, warnings: list[LetterWarning], size_limit: int
 ) -> ImportedMessage:
     system, attributes = message["Attributes"], message.get("MessageAttributes", {})
     headers, destination = _read_attributes(message), route.destination

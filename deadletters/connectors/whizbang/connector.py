@@ -104,7 +104,6 @@ class WhizbangConnector(Connector):
             metadata = json.loads(metadata)
         # Whizbang recovers a broker letter into the inbox, so it fails again from there.
         table = "wh_inbox" if row["source_table"] == "broker" else row["source_table"]
-        is_refused = row["recovery_status"] in (_HELD, _PERMANENTLY_FAILED) and not self.release_held
         properties = ("dead_letter_id", "source_table", "source_id", "stream_id", "destination", "perspective_name")
         return ImportedMessage(
             body=row["body"].encode(),
@@ -121,7 +120,6 @@ class WhizbangConnector(Connector):
             build=row["generation"],
             stream=str(row["stream_id"]) if row["stream_id"] and row["stream_id"].int else None,
             imported_from=f"{self.schema}.wh_dead_letters",
-            warnings=["Whizbang had held or given up this letter. Release it there first."] if is_refused else [],
         )
 
     def redeliver(self, message: Redelivery) -> None:

@@ -23,7 +23,7 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Greatest
 from uuid_utils.compat import uuid7
 
-from deadletters import legacy_facts
+from deadletters import legacy_facts, legacy_warnings
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.connectors.importing.stored_tasks import read_stored_tasks
@@ -184,6 +184,7 @@ def restore_archive(file: IO[bytes], *, user: Any, reason: str = "") -> Counter[
             if letter_id and not has_facts:
                 legacy_facts.complete_letters(connection, letter_id)
             if letter_id:
+                legacy_warnings.convert_letters(connection, letter_id)
                 read_stored_tasks(connection, letter_id)
                 scan.save_findings(find_subjects([letter_id], rules), rules_version)
                 log.record(actor=actor, action="unarchive", dead_letter_id=letter_id, reason=reason)

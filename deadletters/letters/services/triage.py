@@ -77,7 +77,7 @@ def recover(
         reason: An optional comment for the audit log.
         row_version: The version of the letter that the user saw.
         destination: First choose this queue. See `choose_destination`.
-        acknowledge_warnings: The user has read the letter's warnings. Without it, a letter that has any is not sent.
+        acknowledge_warnings: The user has read the letter's warnings. Without it, only notices let it be sent.
         by_position: Send a Celery task without its parameter names, so that the worker neither binds nor refuses it.
 
     Raises:
@@ -98,7 +98,7 @@ def recover(
     elif letter.origin and destinations.refresh(DeadLetter.objects.filter(pk=letter.pk)):
         letter = _lock_letter(letter.pk, row_version if letter.destination else None)
     warnings = [] if blocking_status or letter.unrecoverable_reason else list(map(mask_text, letter.get_warnings()))
-    if warnings and not acknowledge_warnings:
+    if warnings and not acknowledge_warnings and letter.needs_acknowledgement():
         result = RecoverResult.HAS_WARNINGS
     elif not blocking_status and transitions.is_call_in_run(letter.pk):
         result = RecoverResult.SAME_CALL_RUNNING

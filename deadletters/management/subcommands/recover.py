@@ -95,7 +95,10 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
         authorize_letter(context.user, ACTIONS["recover"].permission, letter_id)  # Before the edit is saved.
         draft = get_draft(dead_letter_id=letter_id, user=context.user, needs_text=False)
         # Otherwise `recover` refuses below, and the same command must work once the flag is added.
-        if context.options.acknowledge_warnings or not DeadLetter.objects.only("pk").get(pk=letter_id).get_warnings():
+        if (
+            context.options.acknowledge_warnings
+            or not DeadLetter.objects.only("pk").get(pk=letter_id).needs_acknowledgement()
+        ):
             edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
     recovery = recover(
         dead_letter_id=letter_id,
@@ -107,7 +110,8 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
     if recovery.warnings:
         context.write_message("\n".join([*(f"Warning: {warning}" for warning in recovery.warnings), NOT_ACKNOWLEDGED]))
     if recovery.is_sent:
-        for notice in destinations.get_notices(DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)):
+        letter = DeadLetter.objects.defer("envelope", "envelope_raw").get(pk=letter_id)
+        for notice in [*map(mask_text, letter.get_warnings()), *destinations.get_notices(letter)]:
             context.write_message(f"Warning: {notice}")
     if recovery.is_sent and context.options.wait:
         return wait_for_letter(context, letter_id)
@@ -172,7 +176,7 @@ def _confirm_or_stop(context: Context, run: RecoveryRun, plan: Plan) -> None:
     options = context.options
     try:
         # With --yes, nobody may be reading the preview.
-        if run.warnings and options.yes and not (options.acknowledge_warnings or plan.skip_warned):
+        if run.warned_count and options.yes and not (options.acknowledge_warnings or plan.skip_warned):
             raise CommandError(NOT_ACKNOWLEDGED)
         context.confirm("Recover these letters?")
     except CommandError:

@@ -144,10 +144,13 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
     }
 
 
-def find_warnings(run_id: UUID) -> Affected:
-    """Return the warnings of all the run's letters, which its snapshot has recorded."""
+def find_warnings(run_id: UUID) -> dict[str, Affected]:
+    """Return the warnings of all the run's letters, which its snapshot has recorded, by the key of their risk."""
     run = RecoveryRun.objects.only("warnings", "warned_count").get(pk=run_id)
-    return Affected(count=run.warned_count, names=run.warnings)
+    if run.warned_count or not run.warnings:
+        return {"warnings": Affected(count=run.warned_count, names=run.warnings)}
+    sql = "SELECT count(l.warnings) AS letters FROM items JOIN wh_dead_letters l USING (dead_letter_id)"
+    return {"notices": Affected(count=query_items(sql, run_id)[0].letters, names=run.warnings)}
 
 
 def find_unhandled(type_counts: Sequence[TypeCount], handled: Mapping[str, set[str]]) -> Affected:

@@ -13,9 +13,9 @@ from django.utils import timezone
 from deadletters.common.failures.failure import Failure
 from deadletters.connectors import Batch, Connector, ConnectorError
 from deadletters.connectors.importing import salvage
+from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.importing.importer import ImportRunning, get_cursor, run_import, store_batch
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.connectors.importing.warnings import SUCCESS_WARNING
 from deadletters.groups.refingerprint import update_groups
 from deadletters.models import (
     ConnectorState,
@@ -130,9 +130,9 @@ def test_success_without_a_token_adds_one_warning_and_cancels_the_automatic_retr
 
     letter.refresh_from_db()
     other.refresh_from_db()
-    assert letter.origin["warnings"] == [SUCCESS_WARNING]
+    assert letter.get_warnings() == [SUCCESS_WARNING.text]
     assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
-    assert "warnings" not in other.origin
+    assert other.warnings is None
 
 
 def test_success_is_remembered_for_its_own_source_and_for_a_limited_time(memory):
@@ -143,7 +143,7 @@ def test_success_is_remembered_for_its_own_source_and_for_a_limited_time(memory)
 
     cleanup()
 
-    assert [memory.add(identity=name).get_warnings() for name in ("a", "b", "old")] == [[SUCCESS_WARNING], [], []]
+    assert [memory.add(identity=name).get_warnings() for name in ("a", "b", "old")] == [[SUCCESS_WARNING.text], [], []]
 
 
 def test_hostile_content_is_stored(memory):
@@ -199,10 +199,10 @@ def test_odd_headers_return_exactly_or_the_letter_has_a_warning(memory, operator
 
     letter = recover_and_drain(memory.add(headers=headers), operator)
 
-    assert (memory.redelivered[0].headers, letter.origin.get("warnings")) == (headers, None)
+    assert (memory.redelivered[0].headers, letter.warnings) == (headers, None)
     client.force_login(operator)
     assert client.get(letter.get_absolute_url()).status_code == 200
-    assert memory.add(headers={"deeper": json.loads("[" * 500 + "]" * 500)}).origin["warnings"]
+    assert memory.add(headers={"deeper": json.loads("[" * 500 + "]" * 500)}).get_warnings()
 
 
 def test_failure_time_comes_from_the_source_but_is_never_in_the_future(memory):

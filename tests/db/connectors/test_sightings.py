@@ -15,9 +15,9 @@ from django.utils import timezone
 from deadletters.client.messaging.messages import restart_task
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import Batch, SourceKind
+from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.storage import store_messages
-from deadletters.connectors.importing.warnings import SUCCESS_WARNING
 from deadletters.connectors.registry import get_connectors
 from deadletters.groups.refingerprint import update_groups
 from deadletters.letters.services import edit, purge_letters
@@ -96,7 +96,7 @@ def test_both_reports_give_one_letter_with_the_workers_error(connectors, order):
     assert (letter.source_table, letter.message_type, letter.error_line) == (order[0], "shop.charge", ERROR.message)
     assert (letter.occurrences.get().error_text, letter.subjects.get().id) == (ERROR.text, "42")
     assert bytes(letter.envelope_raw) == messages[order[0]].body
-    assert set(letter.origin["warnings"]) == {"Errbacks ran.", *messages[order[0]].warnings}
+    assert set(letter.get_warnings()) == {"Errbacks ran.", *messages[order[0]].warnings}
     assert FailureGroup.objects.get(open_letters=1).title == "ValueError"
 
 
@@ -178,7 +178,7 @@ def test_success_in_a_worker_warns_on_the_brokers_letter(connectors, is_success_
     for step in reversed(steps) if is_success_first else steps:
         step()
 
-    assert SUCCESS_WARNING in DeadLetter.objects.get().origin["warnings"]
+    assert SUCCESS_WARNING.text in DeadLetter.objects.get().get_warnings()
 
 
 @pytest.mark.django_db(transaction=True)

@@ -162,7 +162,7 @@ def check_letter(history: History, round_number: int) -> Iterator[str]:
 
 
 def _check_recovery_safeguards(history: History, letter: DeadLetter, latest: Outcome) -> Iterator[str]:
-    warnings = letter.origin.get("warnings")
+    warnings = letter.warnings
     if latest.name == "failed after its work" and not warnings:
         yield "rule 4: its work was done, but the letter has no warning"
     if latest.name == "failed" and history.expected.has_warning and not warnings:

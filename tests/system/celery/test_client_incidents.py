@@ -76,7 +76,7 @@ def test_task_keeps_its_queue_if_the_worker_stops_consuming_it(deploy, setup, ha
     project.release()
 
     letter = project.wait_for_letter(task_id)
-    assert (letter.destination, letter.origin.get("warnings")) == (queue, None)
+    assert (letter.destination, letter.warnings) == (queue, None)
 
 
 def test_worker_reports_that_it_has_lost_its_broker(deploy, settings, tmp_path_factory):

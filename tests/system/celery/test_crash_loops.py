@@ -43,7 +43,7 @@ def test_task_is_removed_from_the_broker_at_the_cap_and_can_be_recovered(deploy,
     letter = project.wait_for_letter(task_id, source_reason="crash_loop")
     project.wait_for("task_failure", task_id)
     assert (project.count("started", task_id), DeadLetter.objects.count()) == (2, 1)
-    assert BROKER_HAS_TASK_WARNING not in letter.origin["warnings"]
+    assert BROKER_HAS_TASK_WARNING.text not in letter.get_warnings()
     project.deployment.fix()
     assert project.recover(task_id).recovery_status == RecoveryStatus.RECOVERED
 
@@ -57,7 +57,7 @@ def test_loop_without_a_cap_is_one_letter_until_a_retry_of_the_task_succeeds(dep
     wait_for_exit(project)
 
     letter = DeadLetter.objects.get()  # Although no worker has outlived its first task.
-    assert (letter.occurrences.count(), BROKER_HAS_TASK_WARNING in letter.origin["warnings"]) == (2, True)
+    assert (letter.occurrences.count(), BROKER_HAS_TASK_WARNING.text in letter.get_warnings()) == (2, True)
 
     project.deployment.fix()
     project.deployment.restart_worker()

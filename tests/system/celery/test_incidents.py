@@ -67,7 +67,7 @@ def test_cold_shutdown_makes_letters_of_the_tasks_that_the_broker_has_forgotten(
 
     forgotten = [task_id for task_id in (early, late) if project.count("acknowledged", task_id)]
     letters = DeadLetter.objects.all()
-    assert sorted((str(letter.source_id), len(letter.origin["warnings"])) for letter in letters) == sorted(
+    assert sorted((str(letter.source_id), len(letter.get_warnings())) for letter in letters) == sorted(
         (task_id, 1) for task_id in forgotten
     )
 
@@ -87,7 +87,7 @@ def test_warm_shutdown_records_the_true_outcome_of_running_tasks(deploy, setup):
     project.deployment.stop_worker(None)
 
     letter = DeadLetter.objects.get()
-    assert (str(letter.source_id), letter.origin.get("warnings")) == (failing, None)
+    assert (str(letter.source_id), letter.warnings) == (failing, None)
     assert "CardDeclined" in letter.error_text
 
 
@@ -116,7 +116,7 @@ def test_a_crash_is_not_taken_for_an_earlier_revocation_or_an_earlier_success(de
 
     crashes = [project.send("crash"), project.send("retry_quietly_then_crash")]
 
-    assert all(project.wait_for_letter(task_id).origin["warnings"] for task_id in crashes)
+    assert all(project.wait_for_letter(task_id).get_warnings() for task_id in crashes)
     assert DeadLetter.objects.count() == 2
 
 
@@ -183,7 +183,7 @@ def test_chord_ends_once_if_a_member_is_recovered_while_its_sibling_runs(deploy,
     prefixes = {"plain-": False, "chained-": True}
     for prefix, is_chained in prefixes.items():
         project.deployment.call("send_chord", prefix, is_chained)
-        assert project.wait_for_letter(f"{prefix}member").origin["warnings"]
+        assert project.wait_for_letter(f"{prefix}member").get_warnings()
     project.deployment.fix()
 
     for prefix in prefixes:
@@ -224,7 +224,7 @@ def test_tasks_that_end_without_an_error_are_not_left_waiting(deploy):
     revoked = project.send("fail")  # 9440
     ignored = project.send("fail_then_ignore")  # 5179
     assert "retry expired" in project.wait_for_letter(expired).error_text
-    assert project.wait_for_letter(dropped).origin["warnings"]
+    assert project.wait_for_letter(dropped).get_warnings()
     for task_id in (revoked, ignored):
         project.wait_for_letter(task_id)
     project.deployment.call("revoke", revoked)
@@ -237,7 +237,7 @@ def test_tasks_that_end_without_an_error_are_not_left_waiting(deploy):
     assert (letter.recovery_status, letter.refusal_code) == (RecoveryStatus.PENDING, "revoked")
     letter = project.recover(ignored)
     assert (letter.recovery_status, "raised Ignore" in letter.error_text) == (RecoveryStatus.PENDING, True)
-    assert letter.origin["warnings"]
+    assert letter.get_warnings()
 
 
 def test_the_workflow_that_replaces_a_recovered_task_decides_its_outcome(deploy):  # 7596
@@ -254,7 +254,7 @@ def test_the_workflow_that_replaces_a_recovered_task_decides_its_outcome(deploy)
     for task_id in task_ids:
         letter = project.recover(task_id)
         assert (letter.recovery_status, "CardDeclined" in letter.error_text) == (RecoveryStatus.PENDING, True)
-        assert "replaced itself" in str(letter.origin["warnings"])
+        assert "replaced itself" in str(letter.get_warnings())
     project.deployment.fix()
     assert [project.recover(task_id).recovery_status for task_id in task_ids] == [RecoveryStatus.RECOVERED] * 2
     assert DeadLetter.objects.count() == 2
@@ -263,16 +263,14 @@ def test_the_workflow_that_replaces_a_recovered_task_decides_its_outcome(deploy)
 def test_a_task_that_the_broker_delivers_again_warns_and_is_closed_by_its_success(deploy):  # 10462, 3430
     project = Project(deploy, Setup("threads", "classic"))
     first, recovered = project.send("broken_on_failure_late"), project.send("broken_on_failure_late")
-    assert "did not remove" in str(project.wait_for_letter(first).origin["warnings"])
+    assert "did not remove" in str(project.wait_for_letter(first).get_warnings())
     assert project.recover(recovered).recovery_status == RecoveryStatus.PENDING
     project.deployment.fix()
 
     project.deployment.restart_worker()
 
     project.wait_for_letter(recovered, recovery_status=RecoveryStatus.RECOVERED)
-    letters = DeadLetter.objects.filter(source_id=first)
-    eventually(lambda: len(letters.get().origin["warnings"]) == 2, "the success adds a warning")
-    assert letters.get().recovery_status == RecoveryStatus.PENDING
+    project.wait_for_letter(first, recovery_status=RecoveryStatus.RECOVERED)
 
 
 def test_a_broadcast_on_redis_is_recovered_with_a_warning(deploy):  # 5764
@@ -280,7 +278,7 @@ def test_a_broadcast_on_redis_is_recovered_with_a_warning(deploy):  # 5764
     project.wait_for("finished", project.send("succeed"))  # The worker has subscribed.
     task_id = str(uuid4())
     project.deployment.call("broadcast", "fail", task_id)
-    assert "every queue" in str(project.wait_for_letter(task_id).origin["warnings"])
+    assert "every queue" in str(project.wait_for_letter(task_id).get_warnings())
     project.deployment.fix()
 
     assert project.recover(task_id).recovery_status == RecoveryStatus.RECOVERED
@@ -294,7 +292,7 @@ def test_failures_that_resemble_a_retry_a_time_limit_or_our_own_tasks_are_captur
     letters = {name: project.wait_for_letter(project.send(name)) for name in errors}
 
     assert all(error in letters[name].error_text.splitlines()[0] for name, error in errors.items())
-    assert [bool(letter.origin.get("warnings")) for letter in letters.values()] == [True, True, False, False, False]
+    assert [bool(letter.warnings) for letter in letters.values()] == [True, True, False, False, False]
 
 
 @pytest.mark.parametrize("pool", ["gevent", "eventlet"])

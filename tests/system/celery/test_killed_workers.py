@@ -65,7 +65,7 @@ class DoomedProject(Project):
             assert (letter.source_reason, letter.occurrence_count, letter.next_recovery_at) == ("worker_died", 1, None)
             assert SourceWorker.objects.filter(name=letter.worker_name).exists()
             is_queued = not self.count("acknowledged", str(letter.source_id))
-            assert (BROKER_HAS_TASK_WARNING in letter.get_warnings()) == is_queued
+            assert (BROKER_HAS_TASK_WARNING.text in letter.get_warnings()) == is_queued
 
 
 @in_setups("prefork-direct", "threads-http", "gevent-direct", "solo-http")

@@ -95,7 +95,7 @@ def test_failure_that_stops_a_solo_worker_has_a_truthful_letter(deploy, setup):
     # The broker delivers the task again if the worker exited before its acknowledgement.
     has_succeeded = any(record["event"] == "finished" for record in deployment.ledger.read())
     if has_succeeded:
-        assert letter.recovery_status == RecoveryStatus.RECOVERED or letter.origin.get("warnings")
+        assert letter.recovery_status == RecoveryStatus.RECOVERED or letter.warnings
     else:
         assert letter.recovery_status == RecoveryStatus.PENDING
 

@@ -63,7 +63,7 @@ def fail(broker, body=b"x", headers=None, **properties):
 
 
 def get_warnings(letter):
-    return letter.origin.get("warnings", [])
+    return [warning["text"] for warning in letter.warnings or ()]
 
 
 def declare_shop(broker, **arguments):
@@ -512,7 +512,7 @@ def test_celery_task_of_protocol_1_starts_afresh_and_keeps_its_token(broker, lea
     Producer(broker.channel).publish(task, routing_key=broker.work, **options)
     broker.reject(broker.work)
     letter = import_letter(broker)
-    assert get_warnings(letter) == ([] if serializer == "json" else [rabbitmq.UNPAIRED_TASK_WARNING])
+    assert get_warnings(letter) == ([] if serializer == "json" else [rabbitmq.UNPAIRED_TASK_WARNING.text])
 
     recover_and_drain(letter, lea)
 
@@ -764,7 +764,7 @@ def test_second_letter_of_an_interrupted_import_has_a_warning(broker):
 
     letters = import_from_source()
 
-    assert [get_warnings(letter) for letter in letters] == [[], [], *[[rabbitmq.REPEAT_WARNING]] * 2, []]
+    assert [get_warnings(letter) for letter in letters] == [[], [], *[[rabbitmq.REPEAT_WARNING.text]] * 2, []]
     assert ConnectorState.objects.get().cursor == {}
 
 
@@ -785,7 +785,7 @@ def test_failure_without_a_time_is_not_ignored_after_its_letter_was_recovered(br
     letter = import_letter(broker)
 
     assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 2)
-    assert (rabbitmq.REPEAT_WARNING in get_warnings(letter)) == was_stored
+    assert (rabbitmq.REPEAT_WARNING.text in get_warnings(letter)) == was_stored
 
 
 @pytest.mark.parametrize("depth", [0, 40], ids=["readable", "unreadable"])

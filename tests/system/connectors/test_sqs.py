@@ -50,7 +50,7 @@ def test_message_with_ten_attributes_is_redelivered_without_a_token(sqs, lea):
     letter = recover_and_drain(import_from_source()[0], lea)
 
     assert sqs.consume()[0]["MessageAttributes"] == attributes
-    assert letter.origin["warnings"]
+    assert letter.get_warnings()
 
 
 @pytest.mark.slow
@@ -82,7 +82,7 @@ def test_source_queue_is_not_guessed_if_several_share_the_dead_letter_queue(sqs,
 @pytest.mark.slow
 def test_doubts_about_the_destination_or_the_way_back_are_warnings(sqs, connect):
     def get_warnings():
-        return [letter.origin.get("warnings", []) for letter in import_from_source()]
+        return [[warning["text"] for warning in letter.warnings or ()] for letter in import_from_source()]
 
     sqs.client.set_queue_attributes(QueueUrl=sqs.url, Attributes={"MaximumMessageSize": "1024"})
     sqs.client.send_message(QueueUrl=sqs.dead_letter_url, MessageBody="from a topic")
@@ -98,7 +98,7 @@ def test_doubts_about_the_destination_or_the_way_back_are_warnings(sqs, connect)
 
     *_, misrouted = get_warnings()
 
-    assert (moved, len(sent_directly), large, len(misrouted)) == ([], 1, [NO_ROOM_WARNING], 2)
+    assert (moved, len(sent_directly), large, len(misrouted)) == ([], 1, [NO_ROOM_WARNING.text], 2)
 
 
 @pytest.mark.slow

@@ -73,9 +73,7 @@ def test_broker_letter_that_fails_in_the_inbox_reopens_its_letter(whizbang, lea)
     assert [letter.occurrence_count for letter in import_from_source()] == [2]
 
 
-@pytest.mark.parametrize(
-    ("release_held", "status"), [(False, RecoveryStatus.PENDING), (True, RecoveryStatus.REDELIVERED)]
-)
+@pytest.mark.parametrize(("release_held", "status"), [(False, RecoveryStatus.HELD), (True, RecoveryStatus.REDELIVERED)])
 def test_held_letter_is_recovered_only_if_the_option_allows_it(whizbang, connect, lea, release_held, status):
     connect(whizbang, release_held=release_held)
     whizbang.insert(recovery_status=RecoveryStatus.HELD)

@@ -127,7 +127,7 @@ def test_progress_decides_the_records_and_the_count(old, new, marks, kinds, is_q
     records = new.read_records()
 
     assert [record["kind"] for record in records] == kinds
-    assert any(BROKER_HAS_TASK_WARNING in record.get("warnings", ()) for record in records) == is_queued
+    assert any(BROKER_HAS_TASK_WARNING.text in record.get("warnings", ()) for record in records) == is_queued
     assert len(new.deaths.read(TASK)) == is_queued
 
 
@@ -248,7 +248,7 @@ def test_option_keeps_running_tasks_off_the_dashboard(tmp_path):
 @pytest.mark.parametrize("error", [DashboardBusy, DashboardError])
 def test_running_task_is_offered_until_it_is_copied_while_the_spool_cannot_be_sent(old, error):
     delivery = old.start(age=60)
-    old.capture.add_success("other")
+    old.capture.spool.add({"kind": "success", "id": "other"})
     replies = [error("No copies.")] * MAX_REPORT_ATTEMPTS + [None]
     dashboard = Mock(send_records=Mock(side_effect=error("Not now.")), send_running=Mock(side_effect=replies))
     worker = Mock(app=old.app, deliveries=old, get_queues=list, has_lost_broker=bool)

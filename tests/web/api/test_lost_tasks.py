@@ -16,7 +16,7 @@ from deadletters import tasks
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
 from deadletters.connectors.celery import running
 from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
-from deadletters.connectors.importing.warnings import SUCCESS_WARNING
+from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.remote.services import remove_source
 from deadletters.erasure.services import erase_subject
 from deadletters.letters import services
@@ -36,7 +36,7 @@ def ago(minutes):
 
 
 def death(record_id="first", minutes=30, **fields):
-    defaults = {"source_reason": "worker_died", "worker": "celery@a", "warnings": [BROKER_HAS_TASK_WARNING]}
+    defaults = {"source_reason": "worker_died", "worker": "celery@a", "warnings": [BROKER_HAS_TASK_WARNING.text]}
     return failure(**TASK | defaults | fields, record_id=record_id, failed_at=ago(minutes), error="The worker died.")
 
 
@@ -79,16 +79,16 @@ def web_server(monkeypatch):
     return state
 
 
-DIED = [WORKER_DIED_WARNING, BROKER_HAS_TASK_WARNING]
+DIED = [WORKER_DIED_WARNING.text, BROKER_HAS_TASK_WARNING.text]
 STORIES = {
     "redelivered": ([death(), death("second", 20), success()], []),
     "failed_after_all": ([death(), error(), ended("FAILURE")], [("task_raised", [])]),
     **{state: ([death(), ended(state)], []) for state in ("SUCCESS", "RETRY", "REVOKED", "IGNORED")},
     "another_delivery_died": ([death(), death("second", 20), ended("RETRY")], [("worker_died", DIED)]),
-    "reused_id": ([death(), success(40)], [("worker_died", [SUCCESS_WARNING, *DIED])]),
+    "reused_id": ([death(), success(40)], [("worker_died", [SUCCESS_WARNING.text, *DIED])]),
     "late_older_success": ([death(), success(40), success()], []),
-    "untimed": ([death(), success() | {"succeeded_at": None}], [("worker_died", [SUCCESS_WARNING, *DIED])]),
-    "cap": ([death(), death("second", 20), error("crash_loop")], [("crash_loop", [WORKER_DIED_WARNING])]),
+    "untimed": ([death(), success() | {"succeeded_at": None}], [("worker_died", [SUCCESS_WARNING.text, *DIED])]),
+    "cap": ([death(), death("second", 20), error("crash_loop")], [("crash_loop", [WORKER_DIED_WARNING.text])]),
 }
 
 
@@ -119,7 +119,11 @@ def test_success_does_not_close_a_real_failure(worker, is_death_first):
     worker.send(success())
 
     ((reason, warnings),) = list_open()
-    assert (reason, SUCCESS_WARNING in warnings, BROKER_HAS_TASK_WARNING in warnings) == ("task_raised", True, False)
+    assert (reason, SUCCESS_WARNING.text in warnings, BROKER_HAS_TASK_WARNING.text in warnings) == (
+        "task_raised",
+        True,
+        False,
+    )
 
 
 def test_letter_shows_its_worker_and_counts_each_death_once(worker, admin_client):
@@ -172,7 +176,7 @@ def test_recovery_that_has_left_decides_for_itself(worker, admin_user):
     worker.send(ended("SUCCESS"))
 
     letter = DeadLetter.objects.get()
-    assert (letter.recovery_status, letter.get_warnings()[0]) == (RecoveryStatus.RECOVERING, SUCCESS_WARNING)
+    assert (letter.recovery_status, letter.get_warnings()[0]) == (RecoveryStatus.RECOVERING, SUCCESS_WARNING.text)
     worker.send(receipt(recovery["token"]))
     worker.send(death(), death("late", 20))
     assert DeadLetter.objects.get().recovery_status == RECOVERED

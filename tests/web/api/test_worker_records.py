@@ -14,8 +14,9 @@ from django.db import OperationalError
 from deadletters.api.workers import MAX_UPLOADS
 from deadletters.connectors.base import Batch
 from deadletters.connectors.celery import heartbeats
+from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.importing.importer import store_batch
-from deadletters.connectors.importing.warnings import COPY_WARNING, SUCCESS_WARNING
+from deadletters.connectors.importing.storage import COPY_WARNING
 from deadletters.connectors.remote import batches, tokens
 from deadletters.letters.services.edit import check_task_edit
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceWorker
@@ -211,13 +212,13 @@ def test_token_changes_no_letter_of_another_source(worker, operator, reporter):
     assert reporter.post("receipts/", {"token": recovery["token"]}).status_code == 404
     assert list(letters.all()) == before
     assert OutboxMessage.objects.exists()
-    assert "warnings" not in worker.fail(id="task-3").origin
+    assert worker.fail(id="task-3").warnings is None
 
 
 def test_success_warns_on_the_sources_own_letter(worker):
     worker.send({"record_id": "1", "kind": "success", "id": "task-1"})
 
-    assert worker.fail().origin["warnings"] == [SUCCESS_WARNING]
+    assert worker.fail().get_warnings() == [SUCCESS_WARNING.text]
 
 
 def test_broker_adds_its_sightings_to_the_letter_of_a_remote_worker(worker, import_task, operator):
@@ -241,11 +242,11 @@ def test_remote_worker_leaves_the_letter_of_a_broker_alone_and_warns_on_its_own(
     import_task()
     before = DeadLetter.objects.values().get()
 
-    assert worker.fail(**TASK).origin["warnings"] == [COPY_WARNING]
+    assert worker.fail(**TASK).get_warnings() == [COPY_WARNING.text]
     worker.send(success)
 
     assert DeadLetter.objects.values().get(pk=before["dead_letter_id"]) == before
-    assert "warnings" not in before["origin"]
+    assert before["warnings"] is None
 
 
 def test_remote_worker_gains_no_trust_from_the_facts_that_it_states(worker, import_task):

@@ -80,7 +80,7 @@ def test_prefilled_policy_matches_a_letter_of_a_queue(lead, fields):
 def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypatch):
     worker = RemoteWorker()
     worker.fail(id="other group", error="OSError")
-    worker.fail(id="logged", warnings=[CAUGHT_WARNING])
+    worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
     DeadLetter.objects.filter(pk=worker.fail(id="held").pk).update(recovery_status=2, operator_disposition=2)
     RecoveryPolicy.objects.create(name="Never billing", message_type="billing.*", is_automatic=False)
     url = get_offers(lead, worker.fail())[0]
@@ -96,7 +96,7 @@ def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypat
 
 def test_summary_of_a_policy_without_recoveries_counts_the_letters_that_it_gives_up(lead):
     worker = RemoteWorker()
-    worker.fail(id="logged", warnings=[CAUGHT_WARNING])
+    worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
     url = get_offers(lead, worker.fail())[0]
 
     summary = summarize(lead, url, max_recoveries="0", exhausted_action="give_up")

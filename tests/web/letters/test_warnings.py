@@ -7,6 +7,7 @@ from django.db.models.functions import Now
 from django.utils import timezone
 
 from deadletters.audit.log import Actor
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.connectors import Batch, ConnectorError
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.filters.selection import Letters
@@ -84,9 +85,9 @@ def redelivered_and_reopened(memory, user):
 
 
 def timed_out_and_released(memory, user):
-    letter = memory.add()
-    services.recover(dead_letter_id=letter.pk, user=user)
-    DeadLetter.objects.update(last_recovery_at=Now() - timedelta(days=1))
+    memory.sends_receipts = True
+    letter = recover_and_drain(memory.add(), user)
+    DeadLetter.objects.update(last_recovery_at=Now() - timedelta(days=1), redelivered_at=Now() - timedelta(days=1))
     assert timeouts.sweep() == 1
     services.change_letter(dead_letter_id=letter.pk, user=user, action="release")
     return letter
@@ -129,7 +130,9 @@ def test_only_a_letter_without_warnings_is_recovered_automatically(memory, opera
     Generation.objects.create(service="shop", build="b-2")
     letter.refresh_from_db()
 
-    assert (get_wait(letter, now=timezone.now()).decision != Decision.HAS_WARNINGS) == is_automatic
+    assert (
+        get_wait(letter, now=timezone.now()).decision not in (Decision.HAS_WARNINGS, Decision.IN_FLIGHT)
+    ) == is_automatic
     assert bool(build_retries.build_retry_groups("b-2", None, 10)[0]) == is_automatic
     DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))
     scan()
@@ -330,14 +333,14 @@ def test_refused_redelivery_shows_the_reason_and_keeps_the_original_error(page, 
 
     response = page.get(letter.get_absolute_url())
 
-    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.PENDING
+    assert DeadLetter.objects.get().hold_reason == ("refused" if error is Terminal else None)
     assert "message too large" in get_text(response, "[data-refusal]")
     assert "no such order" in get_text(response, ".letter-headline")
     assert not select(response, "[data-letter-warning]")
 
 
 @pytest.mark.parametrize("error", [Terminal, ConnectorError, NotReady])
-def test_refused_redelivery_is_not_repeated_by_any_policy(memory, operator, error):
+def test_policy_repeats_an_undeliverable_recovery_but_not_a_refused_one(memory, operator, error):
     RecoveryPolicy.objects.update(is_automatic=True, max_recoveries=3)
     memory.error = error("refused")
     letter = recover_and_drain(memory.add(), operator)
@@ -348,9 +351,40 @@ def test_refused_redelivery_is_not_repeated_by_any_policy(memory, operator, erro
         circuits.reset()
     refingerprint.update_groups()
     letter.refresh_from_db()
-    assert (letter.recovery_status, letter.next_recovery_at) == (RecoveryStatus.PENDING, None)
+    assert letter.recovery_status == (RecoveryStatus.HELD if error is Terminal else RecoveryStatus.PENDING)
 
-    DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1))  # As an earlier version scheduled it.
+    DeadLetter.objects.update(next_recovery_at=Now() - timedelta(minutes=1), dead_lettered_at=Now() - timedelta(days=1))
     scan()
 
-    assert not is_sent()
+    assert is_sent() == (error is not Terminal)
+
+
+@pytest.mark.parametrize("has_receipts", [False, True])
+@pytest.mark.parametrize("way", ["policy", "letter", "run", "skip_warned"])
+def test_notice_is_shown_and_blocks_nothing(memory, has_receipts, way):
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    memory.sends_receipts = has_receipts
+    letter = memory.add(warnings=[LetterWarning(WarningCode.MAY_NOT_RETURN, WARNING)])
+    (details,) = APIClient("Viewers").get(f"letters/{letter.pk}/").json()["warning_details"]
+    assert (details["code"], details["warning_class"]) == ("may_not_return", "notice" if has_receipts else "person")
+
+    if way == "policy":
+        scan()
+    else:
+        run = ["--everything", "--yes"]
+        result = shell.run("recover", *{"letter": [letter.pk], "run": run, "skip_warned": [*run, "--skip-warned"]}[way])
+        assert WARNING in result.out + result.err
+
+    assert is_sent() == has_receipts
+
+
+def test_silent_recovery_with_a_notice_is_held(memory, operator):
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True, cooldown_seconds=0)
+    memory.sends_receipts = True
+    recover_and_drain(memory.add(warnings=[LetterWarning(WarningCode.MAY_NOT_RETURN, WARNING)]), operator)
+    DeadLetter.objects.update(last_recovery_at=Now() - timedelta(days=1), redelivered_at=Now() - timedelta(days=1))
+
+    timeouts.sweep()
+    scan()
+
+    assert (DeadLetter.objects.get().hold_reason, is_sent()) == ("no_outcome", False)

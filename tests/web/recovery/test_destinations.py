@@ -3,8 +3,11 @@
 import pytest
 from django.core.exceptions import ImproperlyConfigured, PermissionDenied, ValidationError
 from django.core.management import CommandError, call_command
+from django.db import connection
 from django.db.models.fields.json import KT
 
+from deadletters import legacy_warnings
+from deadletters.connectors.base import Route
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector
 from deadletters.filters.selection import Letters
@@ -58,10 +61,13 @@ def configure(settings):
     return configure
 
 
-def add_letter(destination=None, **fields):
+def add_letter(destination=None, warnings=(), **fields):
     """Store a letter without a route, as version 0.1.0 did."""
     message = build_message(destination=destination, imported_from="errors", **fields)
-    return DeadLetter.objects.get(pk=store_messages(get_connector("source"), [message])[0].dead_letter_id)
+    letters = DeadLetter.objects.filter(pk=store_messages(get_connector("source"), [message])[0].dead_letter_id)
+    letters.update(origin=letters.get().origin | {"warnings": warnings})
+    legacy_warnings.convert_letters(connection)
+    return letters.get()
 
 
 def get_sent():
@@ -97,6 +103,16 @@ def test_old_letter_goes_where_it_failed_or_else_by_the_current_rules(configure,
     services.recover(dead_letter_id=letter.pk, user=operator)
 
     assert get_sent() == expected
+
+
+def test_choice_of_a_queue_clears_a_doubt_until_it_is_reset(configure, lea):
+    route = Route(guess="old", doubt="It may have failed in another queue.")
+    message = build_message(destination="old", route=route, warnings=route.warnings, imported_from="errors")
+    (stored,) = store_messages(get_connector("source"), [message])
+
+    for destination, warnings in [("big", []), ("", [route.doubt])]:
+        services.choose_destination(dead_letter_id=stored.dead_letter_id, user=lea, destination=destination)
+        assert DeadLetter.objects.get().get_warnings() == warnings
 
 
 @pytest.mark.parametrize("rules", [5, {"a": "b"}, [{"type": "a"}], [{"queue": "a", "key": "b"}], ["a"]])

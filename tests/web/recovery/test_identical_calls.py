@@ -17,7 +17,15 @@ from deadletters.letters import search
 from deadletters.letters import services as letter_services
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.services.edit import save_version
-from deadletters.models import DeadLetter, Occurrence, OperatorAction, RecoveryItem, RecoveryStatus, RunState
+from deadletters.models import (
+    DeadLetter,
+    Occurrence,
+    OperatorAction,
+    RecoveryItem,
+    RecoveryStatus,
+    RecoveryToken,
+    RunState,
+)
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import scheduler, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -264,6 +272,8 @@ def test_a_timeout_stops_blocking_its_call(worker, operator, change):
 def test_a_run_that_acknowledges_the_unknown_outcome_sends_the_call(worker, operator, plan, rounds):
     first, _ = add(worker, "ab")
     time_out(worker, operator, first)
+    RecoveryToken.objects.update(sent_at=F("sent_at") - timedelta(hours=2))  # Until then, runs skip the letter.
+    triage(first, "release")
     run_id = services.prepare(user=operator, scope=LETTERS)
     services.start(user=operator, run_id=run_id, plan=plan, acknowledge_warnings=True)
 

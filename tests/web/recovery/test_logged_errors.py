@@ -22,8 +22,12 @@ from tests.support.runs import item_counts, start_run
 from tests.support.urls import get_url
 
 LETTERS = Matching(filters=LetterFilter(type="billing.charge"))
-NOT_OPTED_IN = {"source_reason": "recovery_logged_error", "warnings": [RECOVERY_LOGGED_WARNING], "error": "OSError"}
-OPTED_IN = {"source_reason": "error_logged", "warnings": [CAUGHT_WARNING, WORKFLOW_SENT_WARNING]}
+NOT_OPTED_IN = {
+    "source_reason": "recovery_logged_error",
+    "warnings": [RECOVERY_LOGGED_WARNING.text],
+    "error": "OSError",
+}
+OPTED_IN = {"source_reason": "error_logged", "warnings": [CAUGHT_WARNING.text, WORKFLOW_SENT_WARNING.text]}
 
 
 @pytest.fixture
@@ -74,7 +78,7 @@ def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page,
         (OPTED_IN, OPTED_IN, False, 3),
         ({}, OPTED_IN, False, 3),
         ({}, OPTED_IN, True, 1),
-        (OPTED_IN, {**OPTED_IN, "warnings": [RESENT_WARNING]}, False, 1),
+        (OPTED_IN, {**OPTED_IN, "warnings": [RESENT_WARNING.text]}, False, 1),
         ({}, NOT_OPTED_IN, False, 1),
         (NOT_OPTED_IN, NOT_OPTED_IN, False, 1),
     ],
@@ -101,7 +105,7 @@ def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operat
     )
     for letter in DeadLetter.objects.all():
         assert (letter.recovery_status, letter.error_text) == (RecoveryStatus.REDELIVERED, "OSError")
-        assert letter.get_warnings() == [RECOVERY_LOGGED_WARNING]
+        assert letter.get_warnings() == [RECOVERY_LOGGED_WARNING.text]
         assert letter.occurrences.get(number=1).outcome == "redelivered"
 
 

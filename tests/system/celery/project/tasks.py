@@ -305,6 +305,24 @@ def fail_then_outlast_sibling(self):
     hang_until_fixed()
 
 
+def fail_first_delivery():
+    if not (path := DIRECTORY / "delivered").exists():
+        path.touch()
+        fail_until_fixed()
+
+
+def log_after_release():
+    wait_for_release()
+    try:
+        fail_until_fixed()
+    except CardDeclined:
+        logging.getLogger("shop").exception("The charge failed.")
+
+
+task(fail_first_delivery, acks_late=True, acks_on_failure_or_timeout=False, acks_on_failure=False)
+task(log_after_release, acks_late=True)
+
+
 def wait_for_release(*args, fails=False):
     while not (DIRECTORY / "released").exists():
         time.sleep(0.05)

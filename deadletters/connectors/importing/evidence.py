@@ -1,0 +1,200 @@
+"""Correct the warnings and the status of imported letters from what is known about their deliveries.
+
+Reports only store facts: failures, successes, endings, and when a message left its queue. `settle` draws the
+conclusions from all of them, so the order in which they arrive does not matter.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+from uuid import UUID
+
+from django.db.models import F, Max, Window
+from django.db.models.functions import RowNumber
+
+from deadletters.audit import log
+from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
+from deadletters.common.failures.warnings import (
+    LOST_DELIVERIES,
+    ORIGINAL_MESSAGE,
+    WORKER_DIED_WARNING,
+    LetterWarning,
+    WarningCode,
+)
+from deadletters.connectors.importing.deaths import LOGGED_ERROR
+from deadletters.connectors.importing.matching import get_fallback_id
+from deadletters.connectors.importing.sightings import Side
+from deadletters.connectors.importing.successes import SuccessTimes, find_successes
+from deadletters.core import wakeups
+from deadletters.core.transitions import apply_event
+from deadletters.lifecycle import RECOVERING, Event
+from deadletters.models import DeadLetter, RecoveryOutcome, RecoveryToken, RemoteSource, TaskDelivery
+from deadletters.policies.decisions import apply_policies
+from queues.db import fetch_value, uuid_array
+from queues.store.controls import database_now
+
+SUCCESS_WARNING = LetterWarning(
+    WarningCode.DONE_BEFORE, "Another delivery of this message ran to its end. Recovering it may repeat the work."
+)
+MAX_EXAMINED = 1_000
+"""The most deaths of one letter that are examined."""
+
+_EVENTS = {"SUCCESS": Event.SUCCEED, "RETRY": Event.REDELIVER, "REVOKED": Event.DISCARD, "IGNORED": Event.DISCARD}
+"""By the state in which a delivery has ended. After a FAILURE, the letter stays open for the real error."""
+_COLUMNS = (
+    "source_table", "source_id", "original_id", "origin", "warnings", "recovery_status", "source_reason", "row_version",
+    "edited_version", "dead_lettered_at", "last_failed_at", "dequeued_at", "reopened_at",
+)  # fmt: skip
+
+
+@dataclass
+class _Evidence:
+    """The facts about one letter.
+
+    Attributes:
+        successes: Those that the letter's own source has reported.
+        has_success: A source that may change the letter has reported any success with its ID.
+        deaths: Its lost deliveries, newest first.
+        dequeued: When the message of each recovery left its queue for good, by the `delivery` of a warning.
+    """
+
+    letter: DeadLetter
+    successes: SuccessTimes = field(default_factory=SuccessTimes)
+    has_success: bool = False
+    deaths: list[TaskDelivery] = field(default_factory=list)
+    dequeued: dict[str, datetime | None] = field(default_factory=dict)
+
+    def list_death_states(self) -> list[str]:
+        """Return how each death has ended after all, or "". A success settles the earlier deaths too."""
+        states: list[str] = []
+        for death in self.deaths:
+            has_succeeded = states[-1:] == ["SUCCESS"] or self.successes.settles_death(death.started_at)
+            states.append("SUCCESS" if has_succeeded else death.state)
+        return states
+
+    def find_final_state(self) -> str:
+        """Return the state in which the letter's call is known to have ended, or ""."""
+        letter, succeeded_at = self.letter, self.successes.same_call
+        if letter.edited_version is not None:
+            return ""
+        failed_at = letter.last_failed_at or letter.dead_lettered_at
+        if succeeded_at and not letter.original_id and succeeded_at >= max(failed_at, letter.reopened_at or failed_at):
+            return "SUCCESS"
+        states = self.list_death_states()
+        if not states or not all(states):
+            return ""
+        if letter.reopened_at and (self.deaths[0].started_at or failed_at) < letter.reopened_at:
+            return ""
+        recovered = letter.occurrences.filter(outcome=RecoveryOutcome.RECOVERED).aggregate(
+            last=Max("number", default=0)
+        )
+        failures = letter.occurrences.filter(number__gt=recovered["last"])
+        return "" if failures.exclude(source_reason=SourceReason.WORKER_DIED).exists() else states[0]
+
+    def find_death_code(self) -> WarningCode | None:
+        """Return the code of the warning that the deaths still need."""
+        states = self.list_death_states()
+        if any(death.missed_checks and not state for death, state in zip(self.deaths, states, strict=True)):
+            return WarningCode.MAY_BE_RUNNING
+        is_explained = states[0] == "SUCCESS" or self.letter.source_reason not in DEATH_REASONS
+        return None if all(states) and is_explained and len(states) < MAX_EXAMINED else WarningCode.MAY_HAVE_RUN
+
+    def has_left_queue(self, warning: dict[str, Any]) -> bool:
+        """Return True for an `in_flight` warning whose own message has since had its final outcome."""
+        if warning["code"] != WarningCode.IN_FLIGHT or "delivery" not in warning:
+            return False
+        failed_at = datetime.fromisoformat(warning["failed_at"])
+        for death, state in zip(self.deaths, self.list_death_states(), strict=True):
+            if death.started_at == failed_at and state in ("SUCCESS", LOGGED_ERROR, "REVOKED", "IGNORED"):
+                return True
+        times = [self.dequeued.get(warning["delivery"])]
+        if warning["delivery"] == ORIGINAL_MESSAGE:
+            times = [self.letter.dequeued_at, self.successes.same_call, self.successes.logged_error]
+        return any(time and time >= failed_at for time in times)
+
+    def list_warnings(self, now: datetime) -> list[dict[str, Any]]:
+        """Return the warnings that the letter should store."""
+        warnings = [each for each in self.letter.warnings or () if not self.has_left_queue(each)]
+        if self.deaths:
+            code = self.find_death_code()
+            warnings = [each for each in warnings if each.get("delivery") != LOST_DELIVERIES or each["code"] == code]
+            if code and not any(each.get("delivery") == LOST_DELIVERIES for each in warnings):
+                warning = WORKER_DIED_WARNING._replace(code=code)._asdict()
+                warnings.insert(0, warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
+        has_returned = self.has_success or any(death.state in ("SUCCESS", LOGGED_ERROR) for death in self.deaths)
+        if has_returned and not any(each["code"] == WarningCode.DONE_BEFORE for each in warnings):
+            warnings.insert(0, SUCCESS_WARNING._asdict() | {"since": now.isoformat()})
+        return warnings
+
+
+def settle(letter_ids: Collection[UUID]) -> None:
+    """Correct the warnings of letters, apply their policies again, and close those whose call is known to have ended.
+
+    The caller names only letters that its source may change. Locks: the letters in id order, then their messages.
+    """
+    letters = DeadLetter.objects.filter(pk__in=letter_ids, origin__isnull=False).unrecovered()
+    if not letter_ids or not (locked := list(letters.locked().only(*_COLUMNS))):
+        return
+    now, changed, ended = database_now(), [], defaultdict(list)
+    for evidence in _gather(locked):
+        letter, warnings = evidence.letter, evidence.list_warnings(now) or None
+        if warnings != letter.warnings:
+            letter.warnings, letter.row_version = warnings, letter.row_version + 1
+            changed.append(letter)
+        if (state := evidence.find_final_state()) in _EVENTS:
+            ended[state].append(letter)
+    if changed:
+        save_warnings(changed)
+        apply_policies([letter.pk for letter in changed])
+    for state, group in ended.items():
+        _close(group, state)
+
+
+def save_warnings(letters: Collection[DeadLetter]) -> None:
+    """Save the `warnings` and `row_version` of locked letters."""
+    DeadLetter.objects.bulk_update(letters, ["warnings", "row_version"])
+    # Depending on the version of Django, `bulk_update` writes None as JSON's null.
+    DeadLetter.objects.filter(pk__in=[letter.pk for letter in letters if not letter.warnings]).update(warnings=None)
+
+
+def _gather(letters: list[DeadLetter]) -> list[_Evidence]:
+    evidence = {letter.pk: _Evidence(letter) for letter in letters}
+    rank = Window(RowNumber(), partition_by="dead_letter_id", order_by=F("started_at").desc())
+    deaths = TaskDelivery.objects.filter(dead_letter_id__in=list(evidence)).annotate(rank=rank)
+    for death in deaths.filter(rank__lte=MAX_EXAMINED).order_by("-started_at"):
+        if death.dead_letter_id:
+            evidence[death.dead_letter_id].deaths.append(death)
+    tokens = RecoveryToken.objects.filter(dead_letter__in=[letter.pk for letter in letters if letter.warnings])
+    for letter_id, cycle, dequeued_at in tokens.exclude(dequeued_at=None).values_list(
+        "dead_letter", "cycle", "dequeued_at"
+    ):
+        evidence[letter_id].dequeued[str(cycle)] = dequeued_at
+
+    messages = []
+    for letter in letters:
+        key, digest = letter.original_id or letter.source_id, (letter.origin or {}).get("digest", "")
+        messages += [(letter, (source_id, digest)) for source_id in {key, get_fallback_id(key, digest)}]
+    successes = find_successes(message for _, message in messages)
+    remote_sources = RemoteSource.objects.values_list("name", flat=True)
+    for letter, message in messages:
+        for source, times in successes[message].items():
+            if source == letter.source_table:
+                evidence[letter.pk].successes, evidence[letter.pk].has_success = times, True
+            elif (letter.origin or {}).get("side") == Side.BROKER and source not in remote_sources:
+                evidence[letter.pk].has_success = True
+    return list(evidence.values())
+
+
+def _close(letters: list[DeadLetter], state: str) -> None:
+    """Close locked letters, except those with a recovery that may have left. Its outcome decides instead."""
+    letter_ids = [letter.pk for letter in letters if letter.recovery_status != RECOVERING]
+    if recovering := [letter.pk for letter in letters if letter.recovery_status == RECOVERING]:
+        sql = "SELECT deadletters_withdraw_unsent(%s::uuid[], clock_timestamp())"
+        letter_ids += fetch_value(sql, [uuid_array(recovering)])
+        wakeups.wake_dispatcher()
+    for letter_id in apply_event(letter_ids, _EVENTS[state]):
+        log.record(
+            actor=log.Actor(name="worker"), action="task_ended", dead_letter_id=letter_id, after={"state": state}
+        )

@@ -1,0 +1,77 @@
+"""Remember the messages that have succeeded without a token, for their present and future letters.
+
+A success always has a `MessageSuccess` under its message's ID. If it has a digest or has logged an error, its time is
+kept in a second one, whose key includes these. A success of one call therefore never replaces that of another.
+"""
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from typing import NamedTuple
+from uuid import UUID, uuid5
+
+from deadletters.connectors.base import Success
+from deadletters.connectors.importing.matching import get_source_id
+from deadletters.models import MessageSuccess
+
+
+class SuccessTimes(NamedTuple):
+    """When a message last succeeded.
+
+    Attributes:
+        unknown_call: The report had no digest, as those of 0.1.0 and 0.2.0.
+        same_call: With the same type, queue and body, and without logging an error.
+        logged_error: The same call logged an error and returned.
+    """
+
+    unknown_call: datetime | None = None
+    same_call: datetime | None = None
+    logged_error: datetime | None = None
+
+    def settles_death(self, started_at: datetime | None) -> bool:
+        return any(time and started_at and time >= started_at for time in (self.unknown_call, self.same_call))
+
+
+def _get_key(source_id: UUID, digest: str, *, has_logged_error: bool) -> UUID:
+    return uuid5(source_id, f"{digest} {has_logged_error}")
+
+
+def _list_keys(source_id: UUID, digest: str) -> list[UUID]:
+    """Return a key for each field of `SuccessTimes`."""
+    return [source_id, *(_get_key(source_id, digest, has_logged_error=flag) for flag in (False, True))]
+
+
+def save_successes(source: str, successes: Sequence[Success]) -> None:
+    """Store successes. The caller has called `lock_imports`, so a concurrent import of a failure cannot miss them."""
+    reported: list[tuple[UUID, datetime | None]] = []
+    for success in successes:
+        key = get_source_id(success.identity)
+        if success.digest or success.has_logged_error:
+            reported.append((key, None))
+            key = _get_key(key, success.digest, has_logged_error=success.has_logged_error)
+        reported.append((key, success.succeeded_at))
+    known = MessageSuccess.objects.filter(connector=source, source_id__in=list(dict(reported)))
+    times = dict(known.values_list("source_id", "succeeded_at"))
+    for key, time in reported:
+        times[key] = max(filter(None, [time, times.get(key)]), default=None)
+    MessageSuccess.objects.bulk_create(
+        [MessageSuccess(source_id=key, connector=source, succeeded_at=time) for key, time in times.items()],
+        update_conflicts=True,
+        unique_fields=["source_id", "connector"],
+        update_fields=["imported_at", "succeeded_at"],
+    )
+
+
+def find_successes(messages: Iterable[tuple[UUID, str]]) -> dict[tuple[UUID, str], dict[str, SuccessTimes]]:
+    """Return the successes of each (source ID, digest), by the name of the source that reported them."""
+    keys = {message: _list_keys(*message) for message in messages}
+    rows = MessageSuccess.objects.filter(source_id__in=[key for each in keys.values() for key in each])
+    times = {(row.connector, row.source_id): row.succeeded_at for row in rows}
+    sources = {source for source, _ in times}
+    return {
+        (source_id, digest): {
+            source: SuccessTimes(*(times.get((source, key)) for key in own_keys))
+            for source in sources
+            if (source, source_id) in times
+        }
+        for (source_id, digest), own_keys in keys.items()
+    }

@@ -1,0 +1,58 @@
+"""A letter follows the later deliveries of its task."""
+
+import json
+
+import pytest
+from redis import Redis
+
+from deadletters.models import DeadLetter, MessageSuccess, RecoveryStatus
+from tests.support.connector_sources import SQSSource
+from tests.support.connectors import import_from_source
+from tests.support.workers import eventually
+from tests.system.celery.setups import Setup
+from tests.system.celery.test_incidents import Project
+
+pytestmark = pytest.mark.slow
+
+
+def get_state(task_id):
+    letter = DeadLetter.objects.get(source_id=task_id)
+    return letter.recovery_status, {warning.code for warning in letter.get_warning_details()}
+
+
+@pytest.mark.parametrize("reporting", ["direct", "http"])
+def test_task_that_sqs_delivers_again_is_closed_or_stops_waiting(deploy, reporting, sqs_url, settings):
+    project, sqs = Project(deploy, Setup("threads", "sqs", reporting=reporting)), SQSSource(sqs_url)
+    connectors = {**settings.DEADLETTERS["CONNECTORS"], "source": sqs.config}
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": connectors}
+    attributes = sqs.client.get_queue_attributes(QueueUrl=sqs.url, AttributeNames=["RedrivePolicy"])["Attributes"]
+    policy = json.loads(attributes["RedrivePolicy"]) | {"maxReceiveCount": 3}
+    sqs.client.set_queue_attributes(
+        QueueUrl=sqs.client.get_queue_url(QueueName=f"{project.deployment.name}-default")["QueueUrl"],
+        Attributes={"RedrivePolicy": json.dumps(policy), "VisibilityTimeout": "2"},
+    )
+
+    once, always = project.send("fail_first_delivery"), project.send("fail_late_without_ack")
+
+    project.wait_for_letter(once, recovery_status=RecoveryStatus.RECOVERED)
+    project.wait_for_letter(always, occurrence_count=3)
+    assert "in_flight" in get_state(always)[1]
+    eventually(lambda: import_from_source() and "in_flight" not in get_state(always)[1], "the copy ends the wait")
+    assert (get_state(always), DeadLetter.objects.count()) == ((RecoveryStatus.PENDING, {"may_have_run"}), 2)
+
+
+def test_redelivery_that_logs_an_error_does_not_close_the_letter_of_a_death(deploy, settings):
+    project = Project(deploy, Setup("prefork"))
+    task_id = project.send("log_after_release")
+    project.wait_for("started", task_id)
+    project.deployment.kill_worker()
+    with Redis(unix_socket_path=settings.CELERY_BROKER_URL.removeprefix("redis+socket://")) as valkey:
+        index = f"{project.deployment.name}-unacked_index"
+        valkey.zadd(index, dict.fromkeys(valkey.zrange(index, 0, -1), 1))  # The visibility timeout passes.
+    project.release()
+
+    project.deployment.restart_worker()
+
+    eventually(MessageSuccess.objects.exists, "the redelivery has returned")
+    project.wait_for_letter(task_id)
+    assert get_state(task_id) == (RecoveryStatus.PENDING, {"may_have_run", "done_before"})

@@ -1,0 +1,209 @@
+"""Reports clear the warnings of their own deliveries and close finished work, in any order of arrival."""
+
+from datetime import timedelta
+from itertools import permutations
+from uuid import uuid4
+
+import pytest
+from django.db import connection, transaction
+from django.utils import timezone
+
+from deadletters import legacy_warnings
+from deadletters.common.digests import compute_message_digest
+from deadletters.connectors.importing.storage import store_messages
+from deadletters.letters import services
+from deadletters.lifecycle import OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
+from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
+from deadletters.recovery import services as run_services
+from queues.db import fetch_all, fetch_value
+from tests.support.connectors import MemoryConnector, build_message
+from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure
+from tests.support.runs import ALL_LETTERS, reason_counts
+
+pytestmark = pytest.mark.django_db
+
+BODY, HEADERS = "[[42], {}, {}]", {"task": "billing.charge", "id": "task-1"}
+START = timezone.now() - timedelta(minutes=30)
+DEAD_LETTER_COPY = {"kind": "copy"}
+OLD_STILL_QUEUED = "The worker did not remove this task from the broker, which may deliver it again."
+
+
+def at(minute):
+    return (START + timedelta(minutes=minute)).isoformat()
+
+
+def error(minute, *codes, **fields):
+    task = {"body": BODY, "headers": HEADERS, "message_format": "celery", "source_reason": "task_raised"}
+    warnings = {"warnings": [f"About {code}." for code in codes], "warning_codes": codes}
+    return failure(**task | warnings | fields, failed_at=at(minute))
+
+
+def death(minute, *codes):
+    return error(minute, *codes, source_reason="worker_died", record_id="death")
+
+
+def success(minute, queue="default", body=BODY, **fields):
+    digest = compute_message_digest("billing.charge", queue, body.encode())
+    record = {"record_id": uuid4().hex, "kind": "success", "id": "task-1", "succeeded_at": at(minute)}
+    return record | {"digest": digest} | fields
+
+
+def send(worker, *records):
+    for record in records:
+        if record is DEAD_LETTER_COPY:
+            message = build_message(body=BODY.encode(), headers=HEADERS, destination="default")
+            store_messages(MemoryConnector("queue"), [message])
+        else:
+            assert worker.send(record) == ["stored"]
+
+
+def get_state():
+    letter = DeadLetter.objects.get(source_table="billing")
+    return letter.recovery_status, {warning.code for warning in letter.get_warning_details()}
+
+
+def recover(user):
+    assert services.recover(dead_letter_id=DeadLetter.objects.get().pk, user=user, acknowledge_warnings=True).is_sent
+
+
+@pytest.fixture
+def worker():
+    RecoveryPolicy.objects.filter(cause="imported").update(is_automatic=True)
+    worker = RemoteWorker()
+    worker.beat()
+    return worker
+
+
+QUEUED, DIED = error(1, "in_flight"), death(1, "in_flight")
+LOGGED = {"record_id": "end", "kind": "ended", "running_id": "death", "state": "SUCCESS", "has_logged_error": True}
+STORIES = {
+    "known success": ([QUEUED, error(2, "in_flight"), success(3)], RECOVERED, set()),
+    "later success of another call": ([QUEUED, success(2), success(3, body="[]")], RECOVERED, set()),
+    "later failure": ([QUEUED, success(2), error(3)], OPEN, {"done_before"}),
+    "other arguments": ([QUEUED, success(2, body="[]")], OPEN, {"done_before", "in_flight"}),
+    "other queue": ([death(1), success(2, queue="other")], OPEN, {"done_before", "may_have_run"}),
+    "old client": ([error(1), success(2, digest=None)], OPEN, {"done_before"}),
+    "redelivery logs an error": ([DIED, success(2, has_logged_error=True)], OPEN, {"done_before", "may_have_run"}),
+    "frozen task logs an error": ([DIED, LOGGED], OPEN, {"done_before", "may_have_run"}),
+    "redelivery fails after a death": ([DIED, error(2)], OPEN, {"may_have_run"}),
+    "first copy may have charged": ([QUEUED, error(2, "may_have_run")], OPEN, {"may_have_run"}),
+    "final failure": ([QUEUED, error(2)], OPEN, set()),
+    "old sentence": ([error(1, warnings=[OLD_STILL_QUEUED]), error(2)], OPEN, set()),
+    "queued again": ([QUEUED, error(2), error(3, "in_flight")], OPEN, {"in_flight"}),
+    "own retry": ([error(1, "sent_again"), error(2)], OPEN, {"sent_again"}),
+    "unknown code": ([error(1, "notice"), error(2, warning_codes=[{}])], OPEN, {"other"}),
+}
+
+
+@pytest.mark.parametrize(("records", "status", "codes"), STORIES.values(), ids=STORIES)
+def test_reports_give_one_state_in_any_order(worker, records, status, codes):
+    for order in permutations(records):
+        with transaction.atomic():
+            send(worker, *order)
+
+            assert get_state() == (status, codes), order
+            decision = fetch_value(
+                "SELECT decision FROM deadletters_decide(%s, now())", [[DeadLetter.objects.get().pk]]
+            )
+            is_automatic = decision in ("due", "scheduled") and DeadLetter.objects.get().next_recovery_at is not None
+            assert is_automatic == (status == OPEN and not codes), order
+            transaction.set_rollback(True)
+
+
+@pytest.mark.parametrize("rest", list(permutations([error(2, "in_flight"), DEAD_LETTER_COPY])))
+def test_dead_letter_copy_ends_the_wait(worker, rest):
+    send(worker, QUEUED, *rest)
+
+    assert DeadLetter.objects.filter(warnings__isnull=True).count() == DeadLetter.objects.count() == 1
+
+
+def test_remote_report_after_the_dead_letter_copy_names_the_copy(worker):
+    send(worker, DEAD_LETTER_COPY, QUEUED)
+
+    assert "has_copy" in get_state()[1]
+
+
+@pytest.mark.parametrize("original_codes", [set(), {"in_flight"}])
+def test_outcome_of_a_recovery_clears_only_its_own_warning(worker, operator, original_codes):
+    send(worker, error(1, *original_codes))
+    recover(operator)
+    (recovery,) = worker.claim()
+    token = recovery["token"]
+
+    send(worker, acknowledgement(recovery), error(2, "in_flight", token=token), error(3, token=token))
+
+    assert get_state() == (OPEN, original_codes)
+
+
+@pytest.mark.parametrize("is_claimed", [False, True])
+def test_known_success_withdraws_an_unsent_recovery_and_awaits_a_sent_one(worker, operator, is_claimed):
+    send(worker, QUEUED)
+    recover(operator)
+    if is_claimed:
+        worker.claim()
+
+    send(worker, success(2))
+
+    assert (get_state()[0], worker.claim()) == (RECOVERING if is_claimed else RECOVERED, [])
+
+
+@pytest.mark.parametrize("first", [QUEUED, DIED])
+@pytest.mark.parametrize("change", [{"reopened_at": at(3)}, {"edited_version": 2}])
+def test_success_does_not_close_a_reopened_or_edited_letter(worker, first, change):
+    send(worker, first)
+    DeadLetter.objects.update(**change)
+
+    send(worker, success(2))
+
+    assert get_state() == (OPEN, {"done_before"})
+
+
+def test_success_closes_only_its_own_call_in_its_own_source(worker):
+    send(worker, error(1, body="[]"), QUEUED)
+    send(RemoteWorker("shipping"), success(2, body="[]"))
+
+    send(worker, success(2))
+
+    assert bytes(DeadLetter.objects.get(recovery_status=RECOVERED).envelope_raw).decode() == BODY
+
+
+def test_silent_death_is_skipped_by_runs_until_its_wait_expires_or_it_is_certain(worker, operator):
+    witness = RemoteWorker("shipping")
+    witness.beat()
+    send(worker, death(1) | {"kind": "running", "worker_id": worker.id})
+    check_workers(4, witness.id)
+
+    run = RecoveryRun.objects.get(pk=run_services.prepare(user=operator, scope=ALL_LETTERS))
+
+    assert (run.warnings, reason_counts(run.pk)) == ([], {"in_flight": 1})
+    later = [DeadLetter.objects.get().pk, timezone.now() + OUTCOME_TIMEOUT]
+    rows = fetch_all("SELECT code, warning_class FROM deadletters_get_warnings(%s, %s)", later)
+    assert rows == [("may_be_running", "repeat")]
+    send(worker, death(1))
+    assert get_state() == (OPEN, {"may_have_run"})
+
+
+def test_truncation_keeps_every_code(worker):
+    for minute, code in enumerate(["workflow", "has_copy"]):
+        send(worker, error(minute, *["other"] * 49, code, warnings=[f"{minute} {number}" for number in range(50)]))
+
+    assert get_state() == (OPEN, {"other", "workflow", "has_copy"})
+    assert len(DeadLetter.objects.get().warnings) < 25
+
+
+def test_sentences_of_an_old_process_survive_a_failure_and_still_block_once_converted(worker, monkeypatch):
+    monkeypatch.setattr(legacy_warnings, "BATCH_SIZE", 2)
+    sentences = {"task-1": OLD_STILL_QUEUED, "b": "Its original routing key was not recorded.", "c": "Read this."}
+    for name, text in sentences.items():
+        letter = worker.fail(id=name)
+        DeadLetter.objects.filter(pk=letter.pk).update(origin=letter.origin | {"warnings": [text]})
+    worker.fail(id="c")
+
+    legacy_warnings.convert_letters(connection)
+
+    warnings = [warning for letter in DeadLetter.objects.order_by("pk") for warning in letter.get_warning_details()]
+    assert [(each.code, each.warning_class) for each in warnings] == [
+        ("in_flight", "wait"),
+        ("may_not_return", "person"),
+        ("other", "person"),
+    ]
