@@ -123,6 +123,7 @@ class _Evidence:
             if code and not any(each.get("delivery") == LOST_DELIVERIES for each in warnings):
                 warning = WORKER_DIED_WARNING._replace(code=code)._asdict()
                 warnings.insert(0, warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
+                warnings.sort(key=lambda each: each["code"] != WarningCode.DONE_BEFORE)
         has_returned = self.has_success or any(death.state in ("SUCCESS", LOGGED_ERROR) for death in self.deaths)
         if has_returned and not any(each["code"] == WarningCode.DONE_BEFORE for each in warnings):
             warnings.insert(0, SUCCESS_WARNING._asdict() | {"since": now.isoformat()})

@@ -31,6 +31,7 @@ def test_task_that_sqs_delivers_again_is_closed_or_stops_waiting(deploy, reporti
         QueueUrl=sqs.client.get_queue_url(QueueName=f"{project.deployment.name}-default")["QueueUrl"],
         Attributes={"RedrivePolicy": json.dumps(policy), "VisibilityTimeout": "2"},
     )
+    project.wait_for("finished", project.send("succeed"))  # This ends the poll that has the old timeout.
 
     once, always = project.send("fail_first_delivery"), project.send("fail_late_without_ack")
 

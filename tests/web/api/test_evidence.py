@@ -11,6 +11,7 @@ from django.utils import timezone
 from deadletters import legacy_warnings
 from deadletters.common.digests import compute_message_digest
 from deadletters.connectors.importing.storage import store_messages
+from deadletters.filters.selection import Letters
 from deadletters.letters import services
 from deadletters.lifecycle import OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
@@ -18,7 +19,7 @@ from deadletters.recovery import services as run_services
 from queues.db import fetch_all, fetch_value
 from tests.support.connectors import MemoryConnector, build_message
 from tests.support.protocol import RemoteWorker, acknowledgement, check_workers, failure
-from tests.support.runs import ALL_LETTERS, reason_counts
+from tests.support.runs import reason_counts
 
 pytestmark = pytest.mark.django_db
 
@@ -173,7 +174,9 @@ def test_silent_death_is_skipped_by_runs_until_its_wait_expires_or_it_is_certain
     send(worker, death(1) | {"kind": "running", "worker_id": worker.id})
     check_workers(4, witness.id)
 
-    run = RecoveryRun.objects.get(pk=run_services.prepare(user=operator, scope=ALL_LETTERS))
+    run = RecoveryRun.objects.get(
+        pk=run_services.prepare(user=operator, scope=Letters(ids=[DeadLetter.objects.get().pk]))
+    )
 
     assert (run.warnings, reason_counts(run.pk)) == ([], {"in_flight": 1})
     later = [DeadLetter.objects.get().pk, timezone.now() + OUTCOME_TIMEOUT]
