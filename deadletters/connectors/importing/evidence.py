@@ -138,7 +138,8 @@ def settle(letter_ids: Collection[UUID]) -> None:
     letters = DeadLetter.objects.filter(pk__in=letter_ids, origin__isnull=False).unrecovered()
     if not letter_ids or not (locked := list(letters.locked().only(*_COLUMNS))):
         return
-    now, changed, ended = database_now(), [], defaultdict(list)
+    now, changed = database_now(), []
+    ended: defaultdict[str, list[DeadLetter]] = defaultdict(list)
     for evidence in _gather(locked):
         letter, warnings = evidence.letter, evidence.list_warnings(now) or None
         if warnings != letter.warnings:

@@ -93,7 +93,7 @@ class RowBuilder:
         if arrival.side is not Side.BROKER and message.failed_at and _MIN_TIME < message.failed_at < _MAX_TIME:
             failed_at = message.failed_at.astimezone(UTC).isoformat()
         warnings: list[dict[str, Any]] = []
-        codes = set()
+        codes: set[str] = set()
         for each in reported:
             code, text = ("", each) if isinstance(each, str) else each
             code = code if code in _WARNING_CODES else WarningCode.OTHER
