@@ -9,6 +9,11 @@ class Migration(migrations.Migration):
     operations = [
         migrations.AddField(
             model_name="deadletter",
+            name="dequeued_at",
+            field=models.DateTimeField(editable=False, null=True),
+        ),
+        migrations.AddField(
+            model_name="deadletter",
             name="hold_reason",
             field=models.TextField(editable=False, null=True),
         ),
@@ -16,6 +21,11 @@ class Migration(migrations.Migration):
             model_name="deadletter",
             name="last_event",
             field=models.TextField(editable=False, null=True),
+        ),
+        migrations.AddField(
+            model_name="deadletter",
+            name="last_failed_at",
+            field=models.DateTimeField(editable=False, null=True),
         ),
         migrations.AddField(
             model_name="deadletter",
@@ -46,6 +56,11 @@ class Migration(migrations.Migration):
             model_name="recoverytoken",
             name="by_name",
             field=models.BooleanField(db_default=False),
+        ),
+        migrations.AddField(
+            model_name="recoverytoken",
+            name="dequeued_at",
+            field=models.DateTimeField(null=True),
         ),
         migrations.AddField(
             model_name="recoverytoken",

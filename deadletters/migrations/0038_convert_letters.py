@@ -2,11 +2,12 @@ from typing import Any
 
 from django.db import migrations
 
-from deadletters import legacy_holds
+from deadletters import legacy_holds, legacy_warnings
 
 
-def convert_holds(_apps, schema_editor):
+def convert_letters(_apps, schema_editor):
     if schema_editor.connection.vendor == "postgresql":
+        legacy_warnings.convert_letters(schema_editor.connection)
         legacy_holds.convert_all_letters(schema_editor.connection)
 
 
@@ -23,6 +24,6 @@ class Migration(migrations.Migration):
     dependencies = [("deadletters", "0037_lifecycle")]
 
     operations = [
-        migrations.RunPython(convert_holds, migrations.RunPython.noop),
+        migrations.RunPython(convert_letters, migrations.RunPython.noop),
         migrations.RunPython(add_hold_rules, migrations.RunPython.noop),
     ]

@@ -33,17 +33,13 @@ CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text
 $$;
 
 -- Returns the status and hold_reason of a letter whose message has failed again. Its policy then decides anew whether
--- it is exhausted.
---
--- p_ends_recovery: the message is that of the letter's latest recovery, which therefore has an outcome.
-CREATE FUNCTION deadletters_get_state_after_failure(
-    p_status integer, p_hold_reason text, p_source_reason text, p_ends_recovery boolean
-) RETURNS TABLE (recovery_status integer, hold_reason text) LANGUAGE sql IMMUTABLE AS $$
+-- it is exhausted. If the failure is not that of a recovery without an outcome, the warning in_flight still covers that.
+CREATE FUNCTION deadletters_get_state_after_failure(p_status integer, p_hold_reason text, p_source_reason text)
+RETURNS TABLE (recovery_status integer, hold_reason text) LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN reason IS NULL THEN {{RecoveryStatus.PENDING}} ELSE {{RecoveryStatus.HELD}} END, reason
       FROM deadletters_merge_holds(
            p_status,
-           CASE WHEN p_hold_reason = 'exhausted' OR p_hold_reason = 'no_outcome' AND p_ends_recovery THEN NULL
-                ELSE p_hold_reason END,
+           CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END,
            CASE p_source_reason WHEN 'recovery_logged_error' THEN 'inspect' END) AS reason
 $$;
 

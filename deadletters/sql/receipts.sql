@@ -167,6 +167,7 @@ BEGIN
 
         PERFORM deadletters_apply_event(ARRAY[v_token.dead_letter_id], v_event, p_now, v_hold_reason);
     END LOOP;
+    PERFORM deadletters_apply_policies(v_letters, p_now);  -- A letter whose status stays may have lost a warning.
 END $$;
 
 -- Records failures that carry a valid token, but have been stored in another letter than the token's.
@@ -218,6 +219,16 @@ BEGIN
                     ELSE coalesce(greatest(t.failed_at, t.copy_failed_at) > p_token.succeeded_at, t.id > p_token.id) END);
 END $$;
 
+-- Returns true if a token's receipt closes its letter, which has been neither edited nor reopened, nor has failed since.
+CREATE FUNCTION deadletters_closes_letter(p_token deadletters_recovery_tokens) RETURNS boolean
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN (SELECT l.edited_version IS NOT DISTINCT FROM p_token.edited_version
+                   AND NOT deadletters_predates_reopening(p_token.issued_at, l.reopened_at)
+                   AND NOT deadletters_failed_after(p_token, l.origin IS NULL)
+              FROM wh_dead_letters l WHERE l.dead_letter_id = p_token.dead_letter_id);
+END $$;
+
 -- Records receipts. A repeated receipt changes nothing, unless it has a later time or a logged warning.
 --
 -- A receipt closes its letter, whatever the status, unless the letter has since been edited or reopened, or has failed.
@@ -262,11 +273,9 @@ BEGIN
       INTO v_closed, v_occurrences, v_items, v_current_items
       FROM deadletters_recovery_tokens t
      CROSS JOIN LATERAL (
-           SELECT l.current_item_id,
-                  NOT failed.is_later AND l.edited_version IS NOT DISTINCT FROM t.edited_version
-                      AND NOT deadletters_predates_reopening(t.issued_at, l.reopened_at) AS closes_letter,
-                  NOT failed.is_later OR t.failed_at IS NULL AS has_succeeded
-             FROM wh_dead_letters l, deadletters_failed_after(t, l.origin IS NULL) AS failed(is_later)
+           SELECT l.current_item_id, deadletters_closes_letter(t) AS closes_letter,
+                  t.failed_at IS NULL OR NOT deadletters_failed_after(t, l.origin IS NULL) AS has_succeeded
+             FROM wh_dead_letters l
             WHERE l.dead_letter_id = t.dead_letter_id LIMIT 1) r
       LEFT JOIN LATERAL (
            SELECT * FROM deadletters_occurrences o
@@ -280,6 +289,12 @@ BEGIN
     PERFORM deadletters_apply_event(v_closed, 'succeed', p_now);
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
+    IF FOUND THEN
+        PERFORM deadletters_apply_event(ARRAY(
+            SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
+             WHERE l.dead_letter_id = ANY (v_confirmed_letters) AND (l.hold_reason = 'no_outcome') IS TRUE
+               AND t.confirmed_at IS NOT NULL), 'release', p_now);
+    END IF;
     UPDATE deadletters_occurrences o SET outcome = 'recovered', skip_reason = NULL, recovery_ended_at = p_now
      WHERE o.id = ANY (v_occurrences || deadletters_latest_occurrences(v_closed))
        AND o.recovery_sent_at IS NOT NULL AND o.outcome IS DISTINCT FROM 'recovered';

@@ -97,7 +97,7 @@ def find_lost_tasks() -> bool:
         try:
             with statement_timeout(6 * TIMEOUT_SECONDS):
                 records = [parse_record(json.loads(bytes(row.record or b""))) for row in lost.filter(key=key)]
-                store_records(connectors[source], build_batch(records))
+                store_records(connectors[source], build_batch(records, is_inferred=True))
                 if is_restored:
                     letter_id = TaskDelivery.objects.filter(key=key).values("dead_letter_id")
                     letters = DeadLetter.objects.filter(pk__in=letter_id)

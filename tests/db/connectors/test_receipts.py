@@ -270,7 +270,7 @@ def test_late_receipt_does_not_confirm_an_edited_payload(worker, lead, is_sent_a
     assert confirm_recovery(token) is None
 
     assert item_counts(run_id) == {"recovered": 1}
-    assert get_state() == ((RecoveryStatus.RECOVERING, 0) if is_sent_again else (HELD, 1))
+    assert get_state() == ((RecoveryStatus.RECOVERING, 0) if is_sent_again else (OPEN, 1))
     assert get_outcomes() == [None if is_sent_again else "recovered"]
 
 

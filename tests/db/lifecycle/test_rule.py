@@ -326,6 +326,9 @@ class Operations(RuleBasedStateMachine):
     @precondition(lambda self: len(self.reports) > 1)
     @rule(data=st.data())
     def report_in_any_order(self, data):
+        # Giving back a claim is an action: it decides whether a later failure can withdraw the recovery.
+        if released := [report for report in self.reports if report.get("outcome") == "released"]:
+            self.report(released)
         with transaction.atomic():
             self.report(self.reports)
             expected = self.get_states()

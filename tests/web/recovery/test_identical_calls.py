@@ -18,7 +18,14 @@ from deadletters.letters import services as letter_services
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.services import change_letter
 from deadletters.letters.services.edit import save_version
-from deadletters.models import DeadLetter, Occurrence, OperatorAction, RecoveryItem, RecoveryStatus, RunState
+from deadletters.models import (
+    DeadLetter,
+    Occurrence,
+    OperatorAction,
+    RecoveryItem,
+    RecoveryStatus,
+    RunState,
+)
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import scheduler, services, timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
