@@ -10,7 +10,7 @@ from uuid import UUID
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from deadletters.lifecycle import HELD, OPEN
+from deadletters.lifecycle import GIVEN_UP, HELD, OPEN
 from deadletters.models import Disposition
 
 BATCH_SIZE = 5_000
@@ -55,9 +55,12 @@ UPDATE wh_dead_letters l
    AND (l.recovery_status = {HELD} OR l.recovery_status = {OPEN} AND l.origin ? 'refusal')
 """  # noqa: S608 - built from constants
 
-_FORGET_REFUSALS_SQL = """
-UPDATE wh_dead_letters SET origin = origin - 'refusal' WHERE dead_letter_id = ANY (%(ids)s) AND origin ? 'refusal'
-"""
+_FORGET_REFUSALS_SQL = f"""
+UPDATE wh_dead_letters
+   SET origin = origin - 'refusal',
+       hold_reason = CASE recovery_status WHEN {GIVEN_UP} THEN 'refused' ELSE hold_reason END
+ WHERE dead_letter_id = ANY (%(ids)s) AND origin ? 'refusal'
+"""  # noqa: S608 - built from constants
 
 
 def convert_letters(connection: BaseDatabaseWrapper, letter_ids: Sequence[UUID]) -> None:

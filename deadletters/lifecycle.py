@@ -63,7 +63,12 @@ TRANSITIONS = (
     Transition(
         Event.GIVE_UP, (OPEN, HELD, GIVEN_UP), GIVEN_UP, "A person or a policy gives up, or a run closes a duplicate."
     ),
-    Transition(Event.CANCEL, (RECOVERING,), RECOVERING, "Give up, Hold or Stop asks for the recovery to be withdrawn."),
+    Transition(
+        Event.CANCEL,
+        (RECOVERING,),
+        RECOVERING,
+        "Give up, Hold, Stop or the success of another delivery asks for a withdrawal.",
+    ),
     Transition(
         Event.WITHDRAW,
         (RECOVERING,),
@@ -203,6 +208,11 @@ class Decision(StrEnum):
         _("Wait for its outcome, or recover this letter by itself."),
     )
     HAS_WARNINGS = "has_warnings", _("A warning prevents automatic retries."), _("Read it, then recover or give up.")
+    SCHEDULE_DISABLED = (
+        "schedule_disabled",
+        _("The recovery schedule is disabled."),
+        _("Enable it in the admin, or recover the letter."),
+    )
     LINKED_TASK = (
         "linked_task",
         _("A linked task has no automatic policy."),

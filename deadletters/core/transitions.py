@@ -29,7 +29,7 @@ _HOLDS_AFTER_RESTORE: dict[str | None, Decision] = {
     Decision.REFUSED: Decision.REFUSED,
     Decision.NEEDS_BUILD: Decision.REFUSED,
 }
-"""A letter has one reason, so `restored` would replace these. They become holds that only a person ends instead."""
+"""The holds that `restored` must not replace, because releasing it would end them. Only a person ends the values."""
 
 
 class RecoverResult(StrEnum):

@@ -115,6 +115,8 @@ _TABLE = (
         label=_("Retry now"),
         permission=permissions.RECOVER,
         statuses=(*get_statuses(Event.RELEASE), RECOVERING),
+        get_restriction=lambda letter: str(_("without a destination")) if letter.unrecoverable_reason else "",
+        restriction_columns=("origin", "destination"),
         values={"operator_disposition": Disposition.RETRY_NOW, "recovery_status": OPEN, "hold_reason": None},
         past_label=_("Scheduled"),
         description=_("The scheduler recovers the letters, whatever their policy, unless they have warnings."),
@@ -232,10 +234,12 @@ def get_differences(letter: DeadLetter, values: Mapping[str, Any]) -> dict[str, 
     """Return the values that would change a letter.
 
     A recovering letter keeps its status. Its disposition takes effect when the recovery ends. Holding a letter
-    that its group holds makes the hold the letter's own, and reopening a redelivered letter does not end its hold.
+    that its group holds makes the hold the letter's own, and reopening a letter does not end its hold.
     """
     if values.get("operator_disposition") == Disposition.HOLD_INDEFINITELY:
         values = {**values, "held_by_group": None}
+    if letter.recovery_status == GIVEN_UP and letter.hold_reason and values.get("recovery_status") == OPEN:
+        values = {**values, "recovery_status": HELD}
     differences = {name: value for name, value in values.items() if value != getattr(letter, name)}
     if letter.recovery_status == RECOVERING:
         differences.pop("recovery_status", None)

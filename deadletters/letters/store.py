@@ -15,6 +15,7 @@ from uuid_utils.compat import uuid7
 from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.tokens import format_token
 from deadletters.connectors.celery import task_counts
+from deadletters.connectors.importing.evidence import settle_awaited
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.connectors.transport import find_token_secrets, load_letters
 from deadletters.core import wakeups
@@ -93,6 +94,8 @@ class Store:
         may_have_left = (OutcomeKind.SUCCESS, OutcomeKind.UNCONFIRMED)
         if returned := [each.dead_letter_id for each in attempts if each.outcome not in may_have_left]:
             withdraw_cancelled(returned)
+            if attempts[0].source == OUTBOX:
+                settle_awaited(returned)
         published = [each for each in attempts if each.source == OUTBOX and each.outcome in may_have_left]
         forwarded = _find_forwarded([attempt.dead_letter_id for attempt in published])
         redeliveries = [

@@ -108,7 +108,7 @@ class DeadLetter(models.Model):
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
         last_event: The `lifecycle.Event` of the latest transition, or None if there has been none.
         hold_reason: One of `lifecycle.HOLD_REASONS`. A hold by an operator or a group is a disposition instead. A
-            recovering letter keeps its reason, in case the recovery is withdrawn.
+            recovering or given-up letter keeps its reason, in case it is withdrawn or reopened.
         last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
         dequeued_at: When the original message failed for the last time, or was found in a dead-letter queue. The
             tokens have this time for the messages of recoveries.

@@ -48,7 +48,7 @@ class ItemReason(models.TextChoices):
     """Why an item was not recovered. Most codes come from `sql/rejections.sql` and `sql/recover.sql`."""
 
     RUN_STOPPED = "run_stopped", _("not sent because the run was stopped")
-    WITHDRAWN = "withdrawn", _("taken back from its queue by Give up, Hold or Stop")
+    WITHDRAWN = "withdrawn", _("taken back from its queue by Give up, Hold or Stop, or by news of another delivery")
     HELD_AFTER_WAIT = "held_after_wait", _("left to an operator, because the run stopped waiting")
     WAITS_AGAIN = "waits_again", _("left to the next run, because it joined this one late")
     KEPT_FAILING = "kept_failing", _("set aside, because it kept failing while other letters were recovered")

@@ -105,7 +105,7 @@ BEGIN
      WHERE o.dead_letter_id = ANY (v_letters) AND o.recovery_item_id = ANY (v_items) AND o.recovery_ended_at = p_now;
     PERFORM deadletters_apply_event(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.dead_letter_id = ANY (v_letters) AND l.current_item_id = ANY (v_items) AND l.hold_reason IS NOT NULL
+         WHERE l.dead_letter_id = ANY (v_letters) AND l.current_item_id = ANY (v_items) AND l.recovery_status + 0 = {{RecoveryStatus.HELD}}
     ), 'redeliver', p_now);
 END $$;
 

@@ -32,14 +32,18 @@ CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text
                 ELSE coalesce(p_new, p_old) END
 $$;
 
--- Returns the status and hold_reason of a letter whose message has failed again. Its policy then decides anew whether
--- it is exhausted. If the failure is not that of a recovery without an outcome, the warning in_flight still covers that.
+-- Returns a hold_reason if it outlasts a new failure, and being given up and reopened. The other two need not: the policy
+-- decides anew whether a letter is exhausted, and the warning in_flight covers a recovery without an outcome.
+CREATE FUNCTION deadletters_get_lasting_hold(p_hold_reason text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END
+$$;
+
+-- Returns the status and hold_reason of a letter whose message has failed again.
 CREATE FUNCTION deadletters_get_state_after_failure(p_status integer, p_hold_reason text, p_source_reason text)
 RETURNS TABLE (recovery_status integer, hold_reason text) LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN reason IS NULL THEN {{RecoveryStatus.PENDING}} ELSE {{RecoveryStatus.HELD}} END, reason
       FROM deadletters_merge_holds(
-           p_status,
-           CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END,
+           p_status, deadletters_get_lasting_hold(p_hold_reason),
            CASE p_source_reason WHEN 'recovery_logged_error' THEN 'inspect' END) AS reason
 $$;
 
@@ -89,9 +93,9 @@ BEGIN
     ELSE
         NEW.duplicate_of := NULL;
     END IF;
-    IF NEW.recovery_status NOT IN ({{RecoveryStatus.HELD}}, {{RecoveryStatus.RECOVERING}}) THEN
-        NEW.hold_reason := NULL;
-    END IF;
+    NEW.hold_reason := CASE
+        WHEN NEW.recovery_status IN ({{RecoveryStatus.HELD}}, {{RecoveryStatus.RECOVERING}}) THEN NEW.hold_reason
+        WHEN NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN deadletters_get_lasting_hold(NEW.hold_reason) END;
     RETURN NEW;
 END $$;
 CREATE TRIGGER deadletters_enter_status BEFORE UPDATE OF recovery_status ON wh_dead_letters FOR EACH ROW

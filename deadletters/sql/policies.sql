@@ -219,7 +219,7 @@ BEGIN
 END $$;
 
 -- Returns true if an item has been sent by an unfinished run that waits for its canary. Takes no locks.
-CREATE FUNCTION deadletters_may_return(p_item uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
+CREATE FUNCTION deadletters_may_be_resent(p_item uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
                     WHERE i.item_id = p_item AND i.state <> 'skipped' AND i.reason <> 'kept_failing'
@@ -248,7 +248,7 @@ DECLARE
 BEGIN
     FOR l IN
         SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
-               d.cause, d.current_item_id, d.recovery_attempts, d.hold_reason AS stored_hold_reason,
+               d.cause, d.last_event, d.current_item_id, d.recovery_attempts, d.hold_reason AS stored_hold_reason,
                d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
                deadletters_is_outdated(d.error_fingerprint_version, d.fingerprint_checked_at, d.error_text)
                    OR r.restriction = 'awaits_group' AS awaits_group,
@@ -288,16 +288,18 @@ BEGIN
             WHEN l.restriction IN ('in_flight', 'has_warnings') THEN l.restriction
             WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
             WHEN l.max_recoveries IS NULL AND l.cause = 'no_handler' AND l.is_opted_out IS NOT TRUE
-                THEN CASE WHEN l.recovery_attempts < {{max_handler_recoveries}} THEN 'awaits_handler' ELSE 'no_retries_left' END
+                THEN CASE WHEN l.recovery_attempts >= {{max_handler_recoveries}} THEN 'no_retries_left'
+                          ELSE coalesce(nullif(l.restriction, 'awaits_group'), 'awaits_handler') END
             WHEN l.max_recoveries IS NULL THEN 'manual'
             WHEN l.restriction <> 'awaits_group' THEN l.restriction
             -- The letter's final group may be held or muted.
             WHEN l.awaits_group AND p_policies IS NULL THEN 'awaits_group'
             -- The run may send the letter again, and take back the recovery that it has used.
-            WHEN l.current_item_id IS NOT NULL AND deadletters_may_return(l.current_item_id) THEN 'in_run'
+            WHEN l.current_item_id IS NOT NULL AND deadletters_may_be_resent(l.current_item_id) THEN 'in_run'
             -- A policy does not close a letter that an operator has released or reopened.
             WHEN is_exhausted AND l.is_released_or_reopened THEN 'no_retries_left'
-            WHEN is_exhausted AND l.exhausted_action = 'give_up' THEN 'given_up'
+            -- Nor does it give up a letter because its last recovery could not be sent.
+            WHEN is_exhausted AND l.exhausted_action = 'give_up' AND l.last_event IS DISTINCT FROM 'withdraw' THEN 'given_up'
             WHEN is_exhausted THEN 'exhausted'
             WHEN next_recovery_at <= p_now AND (p_reschedule OR l.next_recovery_at IS NOT NULL) THEN 'due'
             ELSE 'scheduled' END;

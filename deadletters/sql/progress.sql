@@ -130,6 +130,8 @@ BEGIN
            AND (l.occurrence_count, l.edited_version) IS NOT DISTINCT FROM (v_token.occurrence_number, v_token.edited_version)
            AND v_token.id = (SELECT t.id FROM deadletters_get_latest_token(v_token.dead_letter_id) t);
         IF NOT FOUND THEN
+            -- A later recovery was started because this one seemed to be lost.
+            PERFORM deadletters_withdraw_unsent(ARRAY[v_token.dead_letter_id], p_now);
             PERFORM deadletters_apply_policies(ARRAY[v_token.dead_letter_id], p_now);  -- It may have gained a warning.
             CONTINUE;
         END IF;

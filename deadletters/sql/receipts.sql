@@ -290,6 +290,12 @@ BEGIN
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (ARRAY(SELECT unnest(v_confirmed_letters) EXCEPT SELECT unnest(v_closed)));
     IF FOUND THEN
+        -- Whoever has started another recovery did not know that this one has done its work.
+        PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
+            SELECT t.dead_letter_id FROM deadletters_recovery_tokens t
+             WHERE t.id = ANY (v_confirmed_tokens) AND t.confirmed_at = p_now AND NOT deadletters_predates_reopening(
+                   t.issued_at, (SELECT l.reopened_at FROM wh_dead_letters l WHERE l.dead_letter_id = t.dead_letter_id))
+        ), 'cancel', p_now), p_now);
         PERFORM deadletters_apply_event(ARRAY(
             SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_get_token(l.dead_letter_id, l.cycle) t
              WHERE l.dead_letter_id = ANY (v_confirmed_letters) AND (l.hold_reason = 'no_outcome') IS TRUE

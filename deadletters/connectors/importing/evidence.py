@@ -27,12 +27,10 @@ from deadletters.connectors.importing.deaths import LOGGED_ERROR
 from deadletters.connectors.importing.matching import get_fallback_id
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
-from deadletters.core import wakeups
-from deadletters.core.transitions import apply_event
+from deadletters.core.transitions import apply_event, cancel_recoveries
 from deadletters.lifecycle import RECOVERING, Event
 from deadletters.models import DeadLetter, RecoveryOutcome, RecoveryToken, RemoteSource, TaskDelivery
 from deadletters.policies.decisions import apply_policies
-from queues.db import fetch_value, uuid_array
 from queues.store.controls import database_now
 
 SUCCESS_WARNING = LetterWarning(
@@ -125,7 +123,7 @@ class _Evidence:
                 warnings.insert(0, warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
                 warnings.sort(key=lambda each: each["code"] != WarningCode.DONE_BEFORE)
         has_returned = self.has_success or any(death.state in ("SUCCESS", LOGGED_ERROR) for death in self.deaths)
-        if has_returned and not any(each["code"] == WarningCode.DONE_BEFORE for each in warnings):
+        if has_returned and not _has_done_before(warnings):
             warnings.insert(0, SUCCESS_WARNING._asdict() | {"since": now.isoformat()})
         return warnings
 
@@ -138,20 +136,39 @@ def settle(letter_ids: Collection[UUID]) -> None:
     letters = DeadLetter.objects.filter(pk__in=letter_ids, origin__isnull=False).unrecovered()
     if not letter_ids or not (locked := list(letters.locked().only(*_COLUMNS))):
         return
-    now, changed = database_now(), []
-    ended: defaultdict[str, list[DeadLetter]] = defaultdict(list)
+    now, changed, overtaken = database_now(), [], []
+    ended: defaultdict[str, list[UUID]] = defaultdict(list)
     for evidence in _gather(locked):
         letter, warnings = evidence.letter, evidence.list_warnings(now) or None
+        state = evidence.find_final_state()
+        is_newly_done = _has_done_before(warnings) and not _has_done_before(letter.warnings)
+        if letter.recovery_status == RECOVERING and (is_newly_done or state in _EVENTS):
+            overtaken.append(letter.pk)
         if warnings != letter.warnings:
             letter.warnings, letter.row_version = warnings, letter.row_version + 1
             changed.append(letter)
-        if (state := evidence.find_final_state()) in _EVENTS:
-            ended[state].append(letter)
+        if state in _EVENTS:
+            ended[state].append(letter.pk)
     if changed:
         save_warnings(changed)
         apply_policies([letter.pk for letter in changed])
-    for state, group in ended.items():
-        _close(group, state)
+    # Whoever started these recoveries did not know this. One that may have left is awaited, until it reports.
+    too_late = cancel_recoveries(DeadLetter.objects.filter(pk__in=overtaken)).too_late
+    retrying = RecoveryToken.objects.filter(
+        dead_letter__in=too_late, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
+    ).exclude(retry_error=None)
+    too_late -= set(retrying.values_list("dead_letter", flat=True))
+    for state, ended_ids in ended.items():
+        for letter_id in apply_event(set(ended_ids) - too_late, _EVENTS[state]):
+            log.record(
+                actor=log.Actor(name="worker"), action="task_ended", dead_letter_id=letter_id, after={"state": state}
+            )
+
+
+def settle_awaited(letter_ids: Collection[UUID]) -> None:
+    """Settle letters whose recoveries have been refused, given back or retried. A success may have waited for that."""
+    letters = DeadLetter.objects.filter(pk__in=letter_ids, warnings__isnull=False)
+    settle(list(letters.values_list("pk", flat=True)))
 
 
 def save_warnings(letters: Collection[DeadLetter]) -> None:
@@ -189,14 +206,5 @@ def _gather(letters: list[DeadLetter]) -> list[_Evidence]:
     return list(evidence.values())
 
 
-def _close(letters: list[DeadLetter], state: str) -> None:
-    """Close locked letters, except those with a recovery that may have left. Its outcome decides instead."""
-    letter_ids = [letter.pk for letter in letters if letter.recovery_status != RECOVERING]
-    if recovering := [letter.pk for letter in letters if letter.recovery_status == RECOVERING]:
-        sql = "SELECT deadletters_withdraw_unsent(%s::uuid[], clock_timestamp())"
-        letter_ids += fetch_value(sql, [uuid_array(recovering)])
-        wakeups.wake_dispatcher()
-    for letter_id in apply_event(letter_ids, _EVENTS[state]):
-        log.record(
-            actor=log.Actor(name="worker"), action="task_ended", dead_letter_id=letter_id, after={"state": state}
-        )
+def _has_done_before(warnings: list[dict[str, Any]] | None) -> bool:
+    return any(each["code"] == WarningCode.DONE_BEFORE for each in warnings or ())

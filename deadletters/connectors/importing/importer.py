@@ -198,7 +198,9 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     successes = [Success(each) if isinstance(each, str) else each for each in batch.successes]
     save_successes(connector.name, successes)
     messages, letter_ids = deaths.update_deliveries(connector.name, batch)
-    if batch.refusals or batch.retries or (batch.messages and receipts):
+    letter_ids += find_succeeded_letters(connector, successes)
+    recovered_ids = []
+    if batch.refusals or batch.retries or (receipts and (batch.messages or letter_ids)):
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
         tokens = find_tokens(
             [
@@ -209,12 +211,14 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
             ],
             connector,
         )
-        list(DeadLetter.objects.filter(pk__in=[each.dead_letter_id for each in tokens.values()]).locked().values("pk"))
+        recovered_ids = [each.dead_letter_id for each in tokens.values()]
+        list(DeadLetter.objects.filter(pk__in=[*recovered_ids, *letter_ids]).locked().values("pk"))
     stored = store_or_salvage(connector, messages)
     store_receipts(connector, receipts)
     store_refusals(connector, batch.refusals)
     store_retries(connector, batch.retries)
-    evidence.settle([*letter_ids, *find_succeeded_letters(connector, successes)])
+    evidence.settle(letter_ids)
+    evidence.settle_awaited(recovered_ids)
     return Counter(message.outcome for message in stored)
 
 

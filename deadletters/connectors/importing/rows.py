@@ -50,7 +50,7 @@ MAX_BUILD_LENGTH = 150  # Leaves room for the truncation marker.
 _MAX_INTEGER = 2**31 - 1
 _MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
 _MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
-_MAX_CLOCK_SKEW = timedelta(minutes=1)
+MAX_CLOCK_SKEW = timedelta(minutes=1)
 _MAX_NOTICE_LENGTH = 1_000
 _WARNING_CODES = frozenset(WarningCode)
 _REPORTED_LIMITS = ViewLimits(values=15_000, characters=200_000, depth=30, items=5_000)  # Above those of the client.
@@ -129,7 +129,7 @@ class RowBuilder:
             }
         failed_at, recovered_at = message.failed_at, letter.last_recovery_at
         delay = failed_at - recovered_at if failed_at and recovered_at else timedelta(0)
-        if delay < -_MAX_CLOCK_SKEW:
+        if delay < -MAX_CLOCK_SKEW:
             return {}  # Another copy of the message, which failed before the recovery.
         # A run must count the failure, but the recovered copy may have succeeded, so the letter keeps that warning.
         needs_no_token = letter.source == self.connector.name and not self.connector.carries_tokens

@@ -9,8 +9,11 @@ from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID, uuid5
 
+from django.utils import timezone
+
 from deadletters.connectors.base import Success
 from deadletters.connectors.importing.matching import get_source_id
+from deadletters.connectors.importing.rows import MAX_CLOCK_SKEW
 from deadletters.models import MessageSuccess
 
 
@@ -43,12 +46,15 @@ def _list_keys(source_id: UUID, digest: str) -> list[UUID]:
 def save_successes(source: str, successes: Sequence[Success]) -> None:
     """Store successes. The caller has called `lock_imports`, so a concurrent import of a failure cannot miss them."""
     reported: list[tuple[UUID, datetime | None]] = []
+    now = timezone.now()
     for success in successes:
         key = get_source_id(success.identity)
         if success.digest or success.has_logged_error:
             reported.append((key, None))
             key = _get_key(key, success.digest, has_logged_error=success.has_logged_error)
-        reported.append((key, success.succeeded_at))
+        # A success from the future would close the letters of later failures.
+        is_future = success.succeeded_at and success.succeeded_at > now + MAX_CLOCK_SKEW
+        reported.append((key, now if is_future else success.succeeded_at))
     known = MessageSuccess.objects.filter(connector=source, source_id__in=list(dict(reported)))
     times = dict(known.values_list("source_id", "succeeded_at"))
     for key, time in reported:

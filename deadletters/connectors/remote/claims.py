@@ -141,6 +141,8 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     if not acknowledgements or not _lock(rows):
         return
     states = {row.pk: row for row in rows.values_list("pk", "lease_token", "created_at", named=True)}
+    released = [each.recovery_id for each in acknowledgements if each.outcome == "released"]
+    overtaken = set(rows.filter(~_is_awaited(), pk__in=released).values_list("pk", flat=True))
     accepted: dict[UUID, Acknowledgement] = {}
     for each in sorted(acknowledgements, key=lambda each: each.outcome != "published"):
         state = states.get(each.recovery_id)
@@ -149,8 +151,7 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
     if not accepted:
         return
 
-    max_wait = conf().transport_max_wait_seconds
-    cutoff = database_now() - timedelta(seconds=max_wait)
+    cutoff = database_now() - timedelta(seconds=conf().transport_max_wait_seconds)
     results = []
     for delivery in _lease(accepted, uuid4(), uuid4()):
         row = delivery.row
@@ -158,12 +159,13 @@ def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> Non
         failure = Failure(message=error or f'The worker reported "{outcome}" without an error.')
         if outcome == "published":
             results.append(Result(delivery, OutcomeKind.SUCCESS, row.attempts + 1))
-        elif outcome == "unconfirmed":  # The next claim reopens the letter, unless a receipt arrives first.
+        elif outcome == "unconfirmed":  # The next claim holds the letter, unless a receipt arrives first.
             results.append(Result(delivery, OutcomeKind.UNCONFIRMED, row.attempts + 1, failure=failure))
         elif outcome == "refused":
             results.append(_end(delivery, failure.message))
-        elif states[row.message_id].created_at < cutoff:
-            message = f"The message was not published within {max_wait:,.0f} seconds: {error}"
+        elif row.message_id in overtaken or states[row.message_id].created_at < cutoff:
+            # An overtaken row that stayed in the queue would later count as possibly sent.
+            message = f"The message could not be published in time: {error}"
             results.append(_end(delivery, message, cause=Cause.ATTEMPTS_EXHAUSTED))
         else:
             results.append(Result(delivery, OutcomeKind.RELEASED, row.attempts, failure=failure, delay=RELEASE_DELAY))
@@ -230,7 +232,7 @@ def _lease(message_ids: Collection[UUID], token: UUID, worker_id: UUID) -> list[
 
 
 def _end_rows(rows: QuerySet[Any], limit: int | None = None) -> int:
-    """Delete the rows that have been overtaken, and reopen the letters of the others."""
+    """Delete the rows that have been overtaken, and hold the letters of the others."""
     if not (message_ids := _lock(rows, limit)):
         return 0
     awaited = OutboxMessage.objects.filter(_is_awaited(), pk__in=message_ids)

@@ -265,9 +265,9 @@ def save_values(
         if differences := get_differences(letter, values):
             changes[letter.pk] = ChangeSet.compare(letter, differences)
             is_reopened = "recovery_status" in differences and letter.recovery_status in _REOPENABLE
-            ids_by_columns[tuple(differences), is_reopened].append(letter.pk)
+            ids_by_columns[tuple(differences), is_reopened, differences.get("recovery_status")].append(letter.pk)
 
-    for (columns, is_reopened), ids in ids_by_columns.items():
+    for (columns, is_reopened, _status), ids in ids_by_columns.items():
         updates = {name: changes[ids[0]].after[name] for name in columns}
         if updates.keys() & {"operator_disposition", "recovery_status"}:
             updates |= _get_decision_columns(values, is_reopened=is_reopened)

@@ -3,8 +3,9 @@
 from dataclasses import dataclass
 from datetime import datetime
 
+from deadletters.core.schedule import is_recovery_enabled
 from deadletters.lifecycle import Decision
-from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryPolicy, RunState
+from deadletters.models import DeadLetter, ItemState, RecoveryItem, RecoveryPolicy
 from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.policies.decisions import decide
 from deadletters.recovery import scheduler
@@ -13,6 +14,16 @@ from queues.db import fetch_value
 
 _SCHEDULED = (Decision.SCHEDULED, Decision.DUE)
 _BY_POLICY = (*_SCHEDULED, Decision.MANUAL, Decision.NO_RETRIES_LEFT, Decision.EXHAUSTED)
+
+_IS_IN_RUN_SQL = """
+SELECT EXISTS (
+       SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+        CROSS JOIN LATERAL deadletters_get_rejection(
+              i.dead_letter_id, i.cycle, i.row_version, r.plan @> '{"include_held": true}', r.confirmed_at, r.kind,
+              r.generation, %(now)s) c
+        WHERE i.dead_letter_id = %(letter)s AND i.state = 'waiting' AND r.state IN ('running', 'paused')
+          AND c.rejection IS NULL)
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,14 +50,12 @@ def get_wait(letter: DeadLetter, *, now: datetime) -> LetterWait | None:
     row = decide([letter.pk], now=now).get(letter.pk)
     if row is None or row.decision is Decision.INACTIVE:
         return None
-    waiting_items = RecoveryItem.objects.filter(
-        dead_letter_id=letter.pk,
-        row_version=letter.row_version,  # A run skips a letter that has changed.
-        state=ItemState.WAITING,
-        run__state__in=[RunState.RUNNING, RunState.PAUSED],
-    )
-    if waiting_items.exists():
+    # The first query is much cheaper to plan.
+    has_item = RecoveryItem.objects.filter(dead_letter_id=letter.pk, state=ItemState.WAITING).exists()
+    if has_item and fetch_value(_IS_IN_RUN_SQL, {"letter": letter.pk, "now": now}):
         return LetterWait(decision=Decision.IN_RUN)
+    if row.decision in (*_SCHEDULED, Decision.AWAITS_HANDLER) and not is_recovery_enabled():
+        return LetterWait(decision=Decision.SCHEDULE_DISABLED)
 
     policy = None
     if row.policy_id and row.decision in _BY_POLICY:

@@ -234,6 +234,9 @@ def _add_result_message(request: HttpRequest, selection: SelectionForm, result: 
     undo_ids = set(result.ids) if action.undo else set()
     if action.undo and RECOVERING not in BULK_ACTIONS[action.undo].statuses:
         undo_ids -= result.cancellation.too_late
+    if action.undo == "release":  # It would also end the holds that these letters had before.
+        with_reason = DeadLetter.objects.filter(pk__in=undo_ids, hold_reason__isnull=False)
+        undo_ids -= set(with_reason.values_list("pk", flat=True))
     if 0 < len(undo_ids) <= MAX_UNDO_LETTERS:
         query = {
             "action": action.undo,

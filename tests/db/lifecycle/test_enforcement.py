@@ -4,6 +4,7 @@ from dataclasses import replace
 from itertools import product
 
 import pytest
+from django.core.exceptions import ValidationError
 from django.db import IntegrityError, transaction
 from django.utils import timezone
 
@@ -12,12 +13,25 @@ from deadletters.filters.selection import Letters
 from deadletters.groups import refingerprint
 from deadletters.groups.services import change_group
 from deadletters.letters import services
-from deadletters.lifecycle import GIVEN_UP, HELD, HOLD_REASONS, OPEN, RECOVERED, RECOVERING, TRANSITIONS, Event
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryStatus
+from deadletters.lifecycle import (
+    GIVEN_UP,
+    HELD,
+    HOLD_REASONS,
+    OPEN,
+    OUTCOME_TIMEOUT,
+    RECOVERED,
+    RECOVERING,
+    TRANSITIONS,
+    Event,
+)
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryStatus
 from deadletters.policies.apply import process_updates
 from deadletters.recovery import services as run_services
+from deadletters.recovery import timeouts
 from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.queries.letter_waits import get_wait
 from deadletters.recovery.queries.preview import count_unsendable
+from queues.db import fetch_value
 from tests.support.api import APIClient
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_letter
@@ -107,3 +121,38 @@ def test_plain_sql_that_opens_a_letter_ends_its_hold(held):
     DeadLetter.objects.update(recovery_status=OPEN)
 
     assert refreshed(held).hold_reason is None
+
+
+def test_giving_up_and_reopening_does_not_end_a_hold_that_nothing_else_covers(held, operator):
+    expected = (OPEN, None) if held.hold_reason in ("exhausted", "no_outcome") else (HELD, held.hold_reason)
+
+    for action in ("give_up", "reopen"):
+        services.change_letter(dead_letter_id=held.pk, user=operator, action=action)
+
+    assert (refreshed(held).recovery_status, held.hold_reason) == expected
+
+
+def test_letter_does_not_wait_for_a_run_that_will_skip_it(held, operator):
+    run_services.pause(user=operator, run_id=start_run(operator, Letters(ids=[held.pk])))
+
+    assert get_wait(held, now=timezone.now()).decision == held.hold_reason
+
+
+def test_policy_does_not_give_up_a_letter_that_no_worker_has_claimed(shop):
+    RecoveryPolicy.objects.update(max_recoveries=1, exhausted_action="give_up")
+    dead_letter_messages(1)
+    refingerprint.update_groups()
+    letter = DeadLetter.objects.get()
+    assert fetch_value("SELECT recover_dead_letter(%s, 'schedule', true)", [letter.pk]) == "sent"
+    DeadLetter.objects.update(last_recovery_at=timezone.now() - 2 * OUTCOME_TIMEOUT)
+
+    timeouts.sweep()
+
+    assert (refreshed(letter).recovery_status, letter.hold_reason) == (HELD, "exhausted")
+
+
+def test_retry_of_a_letter_without_a_destination_is_refused(operator):
+    letter = create_letter(origin={"label": "Memory"}, destination=None)
+
+    with pytest.raises(ValidationError, match="destination"):
+        services.change_letter(dead_letter_id=letter.pk, user=operator, action="retry_now")

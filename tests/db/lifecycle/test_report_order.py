@@ -1,13 +1,14 @@
 """The reports about one recovery give the same state in any order of arrival, whether or not it has timed out."""
 
 from datetime import timedelta
-from itertools import combinations, permutations
+from itertools import combinations, permutations, product
 from uuid import uuid4
 
 import pytest
 from django.db import transaction
 from django.utils import timezone
 
+from deadletters.common.digests import compute_message_digest
 from deadletters.letters import services
 from deadletters.lifecycle import OPEN, RECOVERED
 from deadletters.models import RecoveryPolicy
@@ -17,8 +18,20 @@ from queues.db import fetch_value
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
 from tests.support.scheduling import refreshed
 
-REPORTS = ["published", "unconfirmed", "retry", "failure", "logged error", "refusal", "failure of a copy", "receipt"]
+DIGEST = compute_message_digest("billing.charge", "default", b"{}")
+REPORTS = [
+    "published",
+    "unconfirmed",
+    "retry",
+    "failure",
+    "logged error",
+    "refusal",
+    "failure of a copy",
+    "receipt",
+    "success",
+]
 PAIRS = [pair for pair in combinations(REPORTS, 2) if pair != ("published", "unconfirmed")]
+UNSENT_PAIRS = list(product(["released", "refused"], ["failure of a copy", "success"]))
 
 
 def build_report(name, recovery):
@@ -29,6 +42,9 @@ def build_report(name, recovery):
     return {
         "published": acknowledgement(recovery),
         "unconfirmed": acknowledgement(recovery, "unconfirmed"),
+        "released": acknowledgement(recovery, "released"),
+        "refused": acknowledgement(recovery, "refused"),
+        "success": {**envelope, "id": "task-1", "succeeded_at": now.isoformat(), "digest": DIGEST},
         "retry": {**envelope, "due_at": (now + timedelta(hours=2)).isoformat(), "error": "KeyError"},
         "failure": failed,
         "logged error": {**failed, "source_reason": "recovery_logged_error", "warnings": ["It ran."]},
@@ -67,7 +83,7 @@ def test_any_two_reports_commute(worker, letter, has_timed_out):
         assert timeouts.sweep() == 1
 
     differences = {}
-    for names in [*PAIRS, ("receipt", "failure"), ("receipt", "failure of a copy")]:
+    for names in [*PAIRS, *UNSENT_PAIRS, ("receipt", "failure"), ("receipt", "failure of a copy")]:
         states = []
         for reports in permutations([build_report(name, recovery) for name in names]):
             with transaction.atomic():
@@ -77,7 +93,7 @@ def test_any_two_reports_commute(worker, letter, has_timed_out):
         if len(set(states)) > 1:
             differences[names] = states
 
-    assert differences == {}
+    assert not differences, str(differences)
 
 
 def test_failure_of_a_copy_does_not_free_a_letter_whose_recovery_a_worker_has_claimed(worker, letter):
@@ -87,3 +103,29 @@ def test_failure_of_a_copy_does_not_free_a_letter_whose_recovery_a_worker_has_cl
 
     assert refreshed(letter).recovery_status == OPEN
     assert decide([letter.pk], now=timezone.now())[letter.pk].decision == "in_flight"
+
+
+@pytest.mark.parametrize("fields", [{"digest": None}, {"digest": "0" * 64}])
+def test_success_that_closes_nothing_still_withdraws_a_queued_recovery(worker, letter, fields):
+    worker.send({"record_id": "1", "kind": "success", "id": "task-1", **fields})
+
+    assert (worker.claim(), get_state(letter)) == ([], (OPEN, None, "done_before", False))
+
+
+@pytest.mark.parametrize("name", ["retry", "receipt"])
+def test_news_of_a_lost_recovery_withdraws_its_replacement(worker, letter, operator, name):
+    (recovery,) = worker.claim()
+    report = build_report(name, recovery)
+    worker.send(acknowledgement(recovery), build_report("failure of a copy", recovery))
+    assert services.recover(dead_letter_id=letter.pk, user=operator, acknowledge_warnings=True).is_sent
+
+    worker.send(report)
+
+    assert (worker.claim(), refreshed(letter).recovery_status) == ([], OPEN)
+
+
+def test_success_from_the_future_does_not_close_a_later_failure(worker):
+    future = (timezone.now() + timedelta(hours=9)).isoformat()
+    worker.send({"record_id": "1", "kind": "success", "id": "task-1", "digest": DIGEST, "succeeded_at": future})
+
+    assert worker.fail(failed_at=timezone.now().isoformat()).recovery_status == OPEN

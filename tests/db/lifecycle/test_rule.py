@@ -29,6 +29,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
+from deadletters.common.digests import compute_message_digest
 from deadletters.filters.selection import Letters
 from deadletters.groups import refingerprint
 from deadletters.groups.recount import recount
@@ -70,6 +71,8 @@ TIMED_MODELS = [
     "deadletters.FailureGroup",
     "deadletters.Generation",
     "deadletters.SourceWorker",
+    "deadletters.MessageSuccess",
+    "deadletters.TaskDelivery",
     "queues.InboxMessage",
     "queues.OutboxMessage",
 ]
@@ -78,7 +81,7 @@ NEEDS_A_PERSON = {*HOLDS, Decision.MANUAL, Decision.HAS_WARNINGS, Decision.NO_RE
 
 letter_numbers = st.sampled_from([0, 0, 1, 2])
 """Two tasks of a remote source, and an inbox message."""
-endings = st.sampled_from(["succeeds", "fails", "logs_an_error", "needs_a_build", "is_revoked", "retries"])
+endings = st.sampled_from(["succeeds", "fails", "logs_an_error", "needs_a_build", "is_revoked", "retries", "dies"])
 publishes = st.sampled_from(["published", "published", "unconfirmed", "released", "refused", "vanishes"])
 
 
@@ -293,13 +296,15 @@ class Operations(RuleBasedStateMachine):
             self.reports.append(record("retry", token=delivery.token, error="KeyError", due_at=due_at))
             return
         del self.deliveries[index]
-        if ending in ("succeeds", "logs_an_error"):
+        if ending in ("succeeds", "logs_an_error", "dies"):
             self.worked.add(delivery.letter_id)
         if ending == "succeeds":
             self.reports.append(receipt(delivery.token, succeeded_at=now.isoformat()))
         elif ending == "fails":
             self.counted_failures[delivery.letter_id] += delivery.is_counted
             self.fail(delivery.task_id, token=delivery.token)
+        elif ending == "dies":
+            self.fail(delivery.task_id, token=delivery.token, source_reason="worker_died")
         elif ending == "logs_an_error":
             self.fail(delivery.task_id, token=delivery.token, source_reason="recovery_logged_error", warnings=["Ran."])
         else:
@@ -311,6 +316,16 @@ class Operations(RuleBasedStateMachine):
         self.fail(task_id)
         if is_reported:
             self.report([self.reports.pop()])
+
+    @rule(task_id=st.sampled_from("ab"), is_old_client=st.booleans())
+    def succeed_as_a_copy(self, task_id, is_old_client):
+        """It is reported at once, because until then the dashboard cannot know that there is a copy."""
+        letter_id = self.letter_ids["ab".index(task_id)]
+        digest = None if is_old_client else compute_message_digest("billing.charge", "default", f'"{task_id}"'.encode())
+        self.report([record("success", id=task_id, digest=digest, succeeded_at=timezone.now().isoformat())])
+        if letter_id not in self.worked:
+            self.cancelled.add(letter_id)
+        self.worked.add(letter_id)
 
     def fail(self, task_id, **fields):
         self.reports.append(failure(id=task_id, body=f'"{task_id}"', failed_at=timezone.now().isoformat(), **fields))

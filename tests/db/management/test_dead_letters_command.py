@@ -41,7 +41,7 @@ def test_every_filter_has_an_option(capsys):
 
     help_text = capsys.readouterr().out
     for name in LetterFilter.get_term_fields():
-        assert f"--{name}" in help_text
+        assert f"--{name}".replace("_", "-") in help_text
 
 
 def test_list_prints_json_lines_newest_first():
