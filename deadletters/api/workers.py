@@ -154,7 +154,7 @@ class Record(bodies.Report):
     warnings = ListField(child=CharField(), required=False)
     warning_codes = ListField(child=CharField(), required=False, help_text="The code of each of the `warnings`.")
     digest = CharField(required=False, allow_null=True, help_text="The hash of a success's type, queue and body.")
-    has_logged_error = BooleanField(required=False)
+    has_logged_problem = BooleanField(required=False)
     worker = CharField(required=False)
     is_rejected = BooleanField(required=False)
     logged_warning = CharField(required=False, help_text="In a receipt, the first warning that the consumer logged.")

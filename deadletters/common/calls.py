@@ -3,6 +3,8 @@
 A message has no names for its positional arguments. The process that has the task's code describes them in a text such
 as "user, password, *rest", which is stored as `parameters` in the metadata, beside the headers. Any
 other tasks whose signatures are in the message follow, as in "order_id; shop.login(user, password)".
+
+For masking, the texts of later builds can follow, each after `BUILD_SEPARATOR`. Only the first text names arguments.
 """
 
 import inspect
@@ -14,6 +16,7 @@ from itertools import chain, islice, repeat
 from typing import Any, NamedTuple
 
 MAX_PARAMETERS_LENGTH = 5_000
+BUILD_SEPARATOR = ";;"
 _MAX_NAME_LENGTH = 100
 _LINKED_TASK = re.compile(r"; ([\w.:/ -]{1,200})\(([^;()]*)\)")
 _QUOTED_ARGUMENTS = re.compile(r"(Can\\*'t retry .{1,300}?\]) args:.*", re.DOTALL)
@@ -65,7 +68,7 @@ def get_parameters(metadata: Mapping[str, Any]) -> str:
 
 def get_linked_parameters(parameters: str) -> dict[str, str]:
     """Return the parameters of the other tasks in a message, by task name."""
-    return dict(_LINKED_TASK.findall(parameters[:MAX_PARAMETERS_LENGTH]))
+    return dict(_LINKED_TASK.findall(parameters[:MAX_PARAMETERS_LENGTH].partition(BUILD_SEPARATOR)[0]))
 
 
 def name_positions(parameters: str, count: int) -> list[str]:

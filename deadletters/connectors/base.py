@@ -183,7 +183,7 @@ class Success(NamedTuple):
     identity: str
     succeeded_at: datetime | None = None
     digest: str = ""
-    has_logged_error: bool = False
+    has_logged_problem: bool = False
 
 
 class Ending(NamedTuple):
@@ -191,7 +191,7 @@ class Ending(NamedTuple):
 
     running_id: str
     state: str
-    has_logged_error: bool = False
+    has_logged_problem: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -29,8 +29,8 @@ from queues.masking.text import mask_tokens
 
 BATCH_SIZE = 1_000
 QUERY_TIMEOUT_SECONDS = 10
-MAX_RESTART_RELEASES = 3
-"""A restart may not have changed the code, and workers can restart without end."""
+MAX_RELEASES_PER_BUILD = 3
+"""A refusal may not name its build, and a restart may not have changed the code. All unnamed builds count as one."""
 
 # The build of a queue is '' unless its workers agree on a name.
 _DEPLOYED_SQL = f"""
@@ -46,10 +46,9 @@ SELECT l.dead_letter_id, l.row_version, t.id AS token_id, q.build
  CROSS JOIN LATERAL deadletters_get_token(l.dead_letter_id, l.cycle) t
   JOIN queues q ON q.source = coalesce(t.refusal_source, l.source_table) AND q.destination = l.destination
  WHERE l.recovery_status = {HELD} AND l.hold_reason = 'needs_build'
-   AND (SELECT CASE WHEN q.build = ''
-                    THEN q.started_at > coalesce(t.refused_at, t.issued_at)
-                         AND count(*) FILTER (WHERE e.released_for_build = '') < {MAX_RESTART_RELEASES}
-                    ELSE count(*) FILTER (WHERE q.build IN (e.refusal_build, e.released_for_build)) = 0 END
+   AND (SELECT count(*) FILTER (WHERE e.released_for_build = q.build) < {MAX_RELEASES_PER_BUILD}
+               AND CASE WHEN q.build = '' THEN q.started_at > coalesce(t.refused_at, t.issued_at)
+                        ELSE count(*) FILTER (WHERE e.refusal_build = q.build) = 0 END
           FROM deadletters_recovery_tokens e WHERE e.dead_letter_id = l.dead_letter_id)
  LIMIT %(limit)s
 """  # noqa: S608 - built from constants
@@ -91,7 +90,7 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
 def release_deployed(*, except_sources: Collection[str]) -> int:
     """Release a batch of the letters that need a build and have got one. Return their number.
 
-    All live workers of a letter's queue must run one build that has neither refused nor released the letter before.
+    All live workers of a letter's queue must run one build that has not refused the letter before.
     If they have no common name for their build, they must all have started after the refusal. Skips locked letters.
     """
     workers = list(SourceWorker.objects.live().exclude(source__in=except_sources).values_list("pk", flat=True))

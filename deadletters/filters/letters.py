@@ -156,7 +156,7 @@ class LetterFilter(TimeRangeFilter):
         )
     )
     generation: str = term(TextField(label=_("Build"), help_text=_("Build on which the message failed")))
-    warned_in: str = term(
+    logged_warning_in: str = term(
         IdField(label=_("Logged a warning in run"), help_text=_("Run whose recovery logged a warning"))
     )
     payload: str = term(TextField(label=_("Payload"), help_text=_("Text in the payload"), min_length=3))
@@ -230,8 +230,8 @@ class LetterFilter(TimeRangeFilter):
         return parse_uuid(self.group)
 
     @property
-    def warned_run_id(self) -> UUID | None:
-        return parse_uuid(self.warned_in)
+    def logged_warning_run_id(self) -> UUID | None:
+        return parse_uuid(self.logged_warning_in)
 
     @property
     def stream_ids(self) -> list[UUID]:

@@ -31,8 +31,8 @@ class Action:
         permission: Needed in every interface. An action that sends a message whatever the recovery policy says must
             need `permissions.RECOVER`.
         statuses: The statuses in which the action is allowed.
-        get_restriction: Returns why the action is refused for a letter in such a status, or "". See `get_obstacle`.
-        restriction_columns: The columns that `get_restriction` reads.
+        explain_obstacle: Returns why the action is refused for a letter in such a status, or "". See `get_obstacle`.
+        obstacle_columns: The columns that `explain_obstacle` reads.
         values: The new values of the letter's columns. A function is called without arguments.
         fields: The fields of `LetterTriageForm` that the user enters.
         past_label: The label in the past tense. It is followed by a number of letters.
@@ -49,8 +49,8 @@ class Action:
     label: Any
     permission: str
     statuses: Collection[int] = tuple(RecoveryStatus)
-    get_restriction: Callable[[DeadLetter], str] | None = None
-    restriction_columns: Sequence[str] = ()
+    explain_obstacle: Callable[[DeadLetter], str] | None = None
+    obstacle_columns: Sequence[str] = ()
     values: Mapping[str, Any] = field(default_factory=dict)
     fields: Sequence[str] = ()
     past_label: Any = ""
@@ -74,7 +74,7 @@ class Action:
         """Return the status or restriction that prevents this action, as the end of "The letter is …", or ""."""
         if status := self.get_blocking_status(letter):
             return get_label(status)
-        return self.get_restriction(letter) if self.get_restriction else ""
+        return self.explain_obstacle(letter) if self.explain_obstacle else ""
 
     def check_reason(self, reason: str) -> None:
         """Raise `ValidationError` if a required reason is blank."""
@@ -170,8 +170,8 @@ _TABLE = (
         label=_("Reopen and hold"),
         permission=permissions.RECOVER,
         statuses=get_statuses(Event.REOPEN, to=HELD),
-        get_restriction=reopening.get_restriction,
-        restriction_columns=("source_table", "origin", "destination"),
+        explain_obstacle=reopening.explain_obstacle,
+        obstacle_columns=("source_table", "origin", "destination"),
         values={"operator_disposition": Disposition.HOLD_INDEFINITELY, "recovery_status": HELD},
         past_label=_("Reopened and held"),
         description=_(

@@ -32,7 +32,7 @@ UPDATE wh_dead_letters l
 """  # noqa: S608 - built from constants
 
 
-def get_restriction(letter: DeadLetter) -> str:
+def explain_obstacle(letter: DeadLetter) -> str:
     """Return why a recovered letter cannot be reopened, as the end of "The letter is …", or an empty string."""
     if letter.source_table == PERSPECTIVES:
         return _("from a perspective, which has applied the event (rebuild the perspective instead)")

@@ -124,13 +124,13 @@ class CallChoice:
     fits_by_name: bool
 
 
-def describe_choices(message_type: str, contents: MaskedLetter, *, fits_by_name: bool) -> list[CallChoice]:
+def describe_choices(
+    message_type: str, contents: MaskedLetter, new_parameters: str, *, fits_by_name: bool
+) -> list[CallChoice]:
     """Return a choice for a letter's task and its later steps, where a worker has reported other parameters."""
-    if contents.new_parameters is None:
-        return []
     old, new = (
         get_linked_parameters(text) | {message_type: text.partition(";")[0]}
-        for text in (contents.parameters, contents.new_parameters)
+        for text in (contents.parameters, new_parameters)
     )
     calls = [(message_type, contents.payload.value), *_iter_steps(contents.payload.value)]
     changed = ((name, call) for name, call in calls if name in old and name in new and old[name] != new[name])

@@ -175,7 +175,7 @@ class Migration(migrations.Migration):
             index=models.Index(
                 condition=models.Q(("logged_warning__isnull", False)),
                 fields=["item_id"],
-                name="deadletters_tokens_warned",
+                name="deadletters_tokens_logged",
             ),
         ),
     ]

@@ -609,6 +609,6 @@ class RecoveryToken(models.Model):
         indexes = [
             models.Index(name="deadletters_tokens_letter", fields=["dead_letter"]),
             models.Index(
-                name="deadletters_tokens_warned", fields=["item_id"], condition=Q(logged_warning__isnull=False)
+                name="deadletters_tokens_logged", fields=["item_id"], condition=Q(logged_warning__isnull=False)
             ),
         ]

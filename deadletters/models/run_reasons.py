@@ -40,7 +40,7 @@ class PauseReason(models.TextChoices):
 
     CANARY_MAY_NOT_RETURN = (
         "canary_may_not_return",
-        _("paused automatically: a canary may have failed without returning. Check its consumer, then resume or stop"),
+        _("paused automatically: letters may fail without returning. Check their consumer, then resume or stop"),
     )
 
 

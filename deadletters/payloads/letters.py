@@ -7,7 +7,7 @@ processed is hidden, and `MaskedJSON.hidden_reason` says why.
 import re
 from collections.abc import Iterator, Sequence, Set
 from dataclasses import dataclass, replace
-from functools import cache, cached_property, partial
+from functools import cache, cached_property
 from hashlib import sha256
 from typing import Any
 from uuid import UUID
@@ -27,13 +27,13 @@ from django.db.models import (
     When,
 )
 from django.db.models.fields.json import KT, KeyTransform
-from django.db.models.functions import Coalesce, Left, Substr
+from django.db.models.functions import Coalesce, Concat, Left, Substr
 from psycopg import errors
 
-from deadletters.common.calls import MAX_PARAMETERS_LENGTH
+from deadletters.common.calls import BUILD_SEPARATOR, MAX_PARAMETERS_LENGTH
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.payloads.decoders import describe_decoders
-from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, combine_masks, mask_payload
+from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
 from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
 from queues.masking.quoted import Secrets
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
@@ -65,6 +65,9 @@ LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", ou
 """The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
 PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
 """The names of a task's positional arguments, with which its payload must be masked. See `common.calls`."""
+_LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", output_field=TextField())
+LETTER_PARAMETERS = Case(When(recoveries_total__gt=0, then=Concat(PARAMETERS, _LATER_PARAMETERS)), default=PARAMETERS)
+"""A letter is also masked with the names of the workers that have refused it."""
 
 
 @dataclass(frozen=True)
@@ -73,8 +76,6 @@ class MaskedLetter:
 
     _letter: Any
     _only: Set[str] | None = None
-    new_parameters: str | None = None
-    """The names of a worker that would move an argument. The payload is masked under these too."""
 
     @cached_property
     def payload(self) -> MaskedJSON:
@@ -94,22 +95,20 @@ class MaskedLetter:
 
     def _mask_payload(self, data: bytes, only: Set[str] | None = None) -> MaskedJSON:
         letter = self._letter
-        mask = partial(
-            mask_payload,
+        return mask_payload(
             data,
             source=letter.source_table,
             message_type=letter.message_type,
             metadata=letter.metadata_start,
             worker_view=letter.worker_view,
+            parameters=letter.parameters,
             only=only,
         )
-        payload = mask(parameters=self.parameters)
-        return combine_masks(payload, mask(parameters=self.new_parameters)) if self.new_parameters else payload
 
     @property
     def parameters(self) -> str:
         """The names of a task's positional arguments. They are not masked."""
-        return str(self._letter.parameters)
+        return str(self._letter.parameters).partition(BUILD_SEPARATOR)[0]
 
     @cached_property
     def _metadata(self) -> MaskedJSON:
@@ -161,7 +160,7 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
     return letters.defer("envelope", "envelope_raw", "metadata", "failure_detail", "source_row").annotate(
         payload_start=select_payload(LETTER_PAYLOAD, max_length + 1),
         worker_view=worker_view,
-        parameters=PARAMETERS,
+        parameters=LETTER_PARAMETERS,
         metadata_start=select_json(F("metadata"), json_length),
         detail_start=select_json(F("failure_detail"), json_length),
     )

@@ -4,13 +4,11 @@ import codecs
 from collections.abc import Set
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 from deadletters.common.json_view import LIMIT_NOTICE
 from deadletters.payloads.decoders import DecoderError, decode_body
 from queues.core.exceptions import PayloadUnreadable
-from queues.masking.documents import Masked, MaskedJSON, mask_json
-from queues.masking.text import MASK
+from queues.masking.documents import MaskedJSON, mask_json
 
 MAX_PAYLOAD_BYTES = 4 * 1024 * 1024
 """How much of a payload is read. The rest is hidden."""
@@ -42,19 +40,3 @@ def mask_payload(
     if not document.hidden_reason and LIMIT_NOTICE.search(document.text):
         return replace(document, hidden_reason="Values beyond the size that a worker reports are left out.")
     return document
-
-
-def combine_masks(first: MaskedJSON, second: MaskedJSON) -> MaskedJSON:
-    """Return a view of a document that hides whatever either of two views hides."""
-    return replace(first, value=_combine(first.value, second.value), secrets=[*first.secrets, *second.secrets])
-
-
-def _combine(first: Any, second: Any) -> Any:
-    for value in (first, second):
-        if isinstance(value, Masked) and value.is_by_position:
-            return value
-    if isinstance(first, dict) and isinstance(second, dict) and first.keys() == second.keys():
-        return {key: _combine(value, second[key]) for key, value in first.items()}
-    if isinstance(first, list) and isinstance(second, list) and len(first) == len(second):
-        return list(map(_combine, first, second))
-    return first if first == second else MASK

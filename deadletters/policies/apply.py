@@ -65,9 +65,9 @@ def process_updates(*, seconds: float) -> bool:
             if job is None:
                 return False
             has_more = job.group_id is not None and _cancel_held_recoveries(job.group_id).has_more
-            is_complete = has_more or _process_batch(job)
-        if not is_complete:
-            deferred.add(job.pk)
+            # A batch can end the job, so all recoveries are cancelled first.
+            if not has_more and not _process_batch(job):
+                deferred.add(job.pk)
         if time.monotonic() >= deadline:
             return True
 

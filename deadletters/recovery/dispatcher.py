@@ -10,19 +10,21 @@ from uuid import UUID
 
 from django.core.exceptions import ValidationError
 from django.db import transaction
-from django.db.models import BooleanField, F, Q, QuerySet
-from django.db.models.expressions import RawSQL
+from django.db.models import F, Q, QuerySet
 from django.db.models.functions import Now
 from django.utils import translation
 
 from deadletters.audit.log import record
 from deadletters.core.exceptions import error_message
+from deadletters.core.transitions import cancel_recoveries
 from deadletters.core.wakeups import wake_dispatcher_after
+from deadletters.lifecycle import Event
 from deadletters.models import RecoveryRun, RunState
 from deadletters.models.run_reasons import PauseReason, StopReason
 from deadletters.payloads.patches import Patch
 from deadletters.recovery import duplicates, patching, probes, store, waits
 from deadletters.recovery.plan import Duplicates, Plan
+from deadletters.recovery.queries import runs
 from deadletters.recovery.snapshot import take_snapshot
 from deadletters.recovery.window import ItemCounts
 from queues import wakeups
@@ -37,7 +39,6 @@ MIN_WAKEUP_SECONDS = 0.5
 """Shortest interval between the steps of a rate-limited run. The token bucket holds one second, so none are lost."""
 MAX_FAILING_TIME = timedelta(minutes=15)
 """A run stops if every step has raised an error for this long. That leaves time for a migration or a failover."""
-_MAY_NOT_RETURN_SQL = "EXISTS (SELECT FROM deadletters_get_warnings(dead_letter_id) w WHERE w.code = 'may_not_return')"
 
 
 CountCache = dict[UUID, ItemCounts]
@@ -94,8 +95,9 @@ def _dispatch_next(idle: set[UUID], cache: CountCache) -> bool:
 def _step(run: RecoveryRun, cache: CountCache) -> bool:
     """Take the next step of a locked run. Return False if the run has to wait."""
     if run.stop_reason:
+        has_more = _withdraw_scheduled(run)
         store.withdraw_blocked_items(run.pk)
-        if not (probes.hold_unsent_letters(run) or store.skip_waiting_items(run.pk)):
+        if not (has_more or probes.hold_unsent_letters(run) or store.skip_waiting_items(run.pk)):
             store.end_run(run.pk, RunState.STOPPED)
         return True
     if run.state == RunState.PREPARING:
@@ -122,6 +124,16 @@ def _step(run: RecoveryRun, cache: CountCache) -> bool:
         cache.pop(run.pk, None)
         return probes.step(run, plan)
     return _step_running(run, plan, cache)
+
+
+def _withdraw_scheduled(run: RecoveryRun) -> bool:
+    """Withdraw a batch of the recoveries of a stopping run that wait for their ETA. Return True if more remain."""
+    items = store.get_scheduled_items(run).filter(delayed_until__gt=Now())
+    letters = runs.select_recovering(run).filter(current_item_id__in=items.values("pk"))
+    if cancellation := cancel_recoveries(letters.exclude(last_event=Event.CANCEL)):
+        after = cancellation.as_json()
+        record(actor=probes.ACTOR, action="run_stop", run_id=run.pk, group_id=run.group_id, after=after)
+    return cancellation.has_more
 
 
 def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
@@ -163,8 +175,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
 
 def end_canary(run: RecoveryRun) -> None:
     """Let a locked run pass a canary that has not failed, or pause the run if a failure might not have been seen."""
-    canaries = waits.get_silent_canaries(run)
-    if not canaries.filter(RawSQL(_MAY_NOT_RETURN_SQL, [], BooleanField())).exists():  # noqa: S611 - a constant
+    if not waits.may_hide_failure(run):
         store.update_run(run.pk, has_passed_canary=True)
         return
     after = {"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}

@@ -44,7 +44,10 @@ _RISK_LABELS = {
     ),
     "scheduled": (
         gettext_noop("Scheduled for later"),
-        gettext_noop("Each of these tasks is sent at its ETA, unless you send scheduled tasks now."),
+        gettext_noop(
+            "Unless you send scheduled tasks now, each is queued for its ETA. "
+            "It is then sent at that time, regardless of the rate limit and of Pause."
+        ),
     ),
     "expected": (
         gettext_noop("The task expects this error"),

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
-from django.db.models import Exists, F, OuterRef, Q, Value
+from django.db.models import Exists, F, Min, OuterRef, Q, Value
 from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
@@ -96,15 +96,8 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     assert run.next_probe_at
     now = database_now()
     # Read these first. A letter that fails in between then counts as in flight, or as waiting, but never as neither.
-    sent = run.items.filter(state=ItemState.SENT)
-    in_flight = sent.exists()
-    is_awaited = Q(sent_at__gt=now - MAX_INTERVAL)
-    # A probe that is due later is not replaced, unless it is only scheduled for a time after the run's wait.
-    if now < run.wait_ends_at:
-        is_awaited |= Q(
-            Q(is_retrying=True) | Q(delayed_until__lt=run.wait_ends_at), delayed_until__gt=now - MAX_INTERVAL
-        )
-    awaits_probe = sent.filter(is_awaited, is_probe=True).exists()
+    in_flight = run.items.filter(state=ItemState.SENT).exists()
+    awaits_probe = _awaits_probe(run, now)
     store.withdraw_blocked_items(run.pk)
     return_failed_items(run, sent_before=now)
 
@@ -132,6 +125,21 @@ def step(run: RecoveryRun, plan: Plan) -> bool:
     else:
         return not is_suspended(run) and _send_probe(run, plan, now)
     return True
+
+
+def _awaits_probe(run: RecoveryRun, now: datetime) -> bool:
+    """Return True if a probe keeps its place. One that waits for its ETA gives way to a letter that is due sooner."""
+    assert run.wait_ends_at
+    is_awaited, is_not_overdue = Q(sent_at__gt=now - MAX_INTERVAL), Q(delayed_until__gt=now - MAX_INTERVAL)
+    if now < run.wait_ends_at:
+        is_awaited |= is_not_overdue
+    scheduled = store.get_scheduled_items(run).filter(is_probe=True)
+    if run.items.filter(is_awaited, state=ItemState.SENT, is_probe=True).exclude(pk__in=scheduled).exists():
+        return True
+    eta = scheduled.filter(is_not_overdue).aggregate(first=Min("delayed_until"))["first"]
+    if eta is None:
+        return False
+    return eta <= now or not run.items.filter(state=ItemState.WAITING).exclude(delayed_until__gte=eta).exists()
 
 
 def is_suspended(run: RecoveryRun) -> bool:

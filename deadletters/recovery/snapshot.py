@@ -32,7 +32,7 @@ _INSERT_ITEMS_SQL = f"""
 WITH letters AS MATERIALIZED (
     SELECT l.dead_letter_id, l.stream_id, l.cycle, l.row_version, l.error_fingerprint, l.error_fingerprint_version,
            l.dead_lettered_at, l.queue_position, l.source_table, l.call_id,
-           deadletters_get_eta(l.metadata, l.origin, l.envelope, now()) AS eta,
+           deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, now()) AS eta,
            CASE WHEN l.source_table <> ALL (%s::text[]) THEN 'not_permitted'
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERING} THEN 'recovering'
                 WHEN l.recovery_status = {RecoveryStatus.RECOVERED} THEN 'recovered'

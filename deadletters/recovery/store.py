@@ -4,7 +4,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from django.db.models import BooleanField, F, QuerySet, TextField
+from django.db.models import BooleanField, Exists, F, OuterRef, QuerySet, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Now
 
@@ -129,6 +129,13 @@ def get_sendable_items(run: RecoveryRun, plan: Plan) -> QuerySet[RecoveryItem]:
     if plan.duplicates != Duplicates.CONCURRENT:
         items = items.filter(RawSQL(_IS_CALL_FREE_SQL, [run.pk] * 2, BooleanField()))  # noqa: S611 - a constant
     return items
+
+
+def get_scheduled_items(run: RecoveryRun) -> QuerySet[RecoveryItem]:
+    """Return the items in flight whose `delayed_until` is their task's ETA, and not the result of an attempt."""
+    tokens = RecoveryToken.objects.filter(dead_letter=OuterRef("dead_letter_id"), item_id=OuterRef("pk"))
+    items = run.items.filter(state=ItemState.SENT, delayed_until__isnull=False, is_retrying=False)
+    return items.filter(Exists(tokens.filter(due_at__isnull=False)))
 
 
 def choose_items(run: RecoveryRun, plan: Plan, limit: int) -> list[UUID]:

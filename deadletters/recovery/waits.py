@@ -1,14 +1,15 @@
 """Explain what a run is waiting for. The run's page, the API and the commands all show the result of `get_wait`."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.db import models
-from django.db.models import Count, Max, Min
+from django.db.models import Count, Max, Min, OuterRef, Q, Subquery
 from django.utils.translation import gettext_lazy as _
 
+from deadletters.common.failures.warnings import WarningCode
 from deadletters.conf import conf
 from deadletters.connectors.registry import get_connectors
 from deadletters.models import ConnectorState, DeadLetter, ItemState, RecoveryItem, RecoveryRun, RunState
@@ -22,6 +23,7 @@ from deadletters.recovery.window import ItemCounts
 from queues.store.controls import database_now
 
 MAX_LISTED_LETTERS = 10
+_IS_UNCONFIRMED = Q(state=ItemState.REDELIVERED) & ~Q(reason=ItemReason.LOGGED_ERROR)
 
 
 class WaitKind(models.TextChoices):
@@ -85,7 +87,7 @@ def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per ki
     counts = ItemCounts.load(run, plan)
     if run.waiting_since:
         if run.last_probe and run.last_probe.state == ItemState.SENT:
-            return _get_outcome_wait(run, plan, replace(counts, next_extra_at=None), now)
+            return _get_outcome_wait(run, plan, now)
         return Wait(
             kind=WaitKind.ERROR, since=run.waiting_since, until=run.wait_ends_at, next_send_at=run.next_probe_at
         )
@@ -96,9 +98,9 @@ def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per ki
         return get_observation(run, plan)
     can_send = counts.waiting and counts.get_capacity(run, plan) > 0
     if not can_send:
-        return _get_outcome_wait(run, plan, counts, now)
+        return _get_outcome_wait(run, plan, now, counts.next_extra_at)
     if not store.get_sendable_items(run, plan).exists():
-        wait = _get_outcome_wait(run, plan, replace(counts, next_extra_at=None), now)
+        wait = _get_outcome_wait(run, plan, now)
         return wait or Wait(kind=WaitKind.SAME_CALL, since=run.started_at or now)
     if plan.rate and run.rate_refilled_at:
         until = run.rate_refilled_at + timedelta(seconds=max(1 - run.rate_tokens, 0) / plan.rate)
@@ -107,14 +109,30 @@ def get_wait(run: RecoveryRun) -> Wait | None:  # noqa: C901 - one return per ki
     return None
 
 
-def get_silent_canaries(run: RecoveryRun) -> models.QuerySet[RecoveryItem]:
-    """Return the items that a run has redelivered in its canary, and of which nothing has been heard since."""
-    return run.items.filter(state=ItemState.REDELIVERED).exclude(reason=ItemReason.LOGGED_ERROR)
+def may_hide_failure(run: RecoveryRun) -> bool:
+    """Return True if a canary that may not return is silent, or if such letters wait and none has had an outcome."""
+    items = _get_items_that_may_not_return(run)
+    has_no_outcome = Q(state__in=[ItemState.SENT, ItemState.TIMED_OUT]) & ~Q(reason=ItemReason.CLAIM_LOST)
+    if items.filter(_IS_UNCONFIRMED | has_no_outcome).exists():
+        return True
+    outcomes = [ItemState.RECOVERED, ItemState.REDELIVERED, ItemState.FAILED_AGAIN, ItemState.FAILED_DIFFERENTLY]
+    has_outcome = items.filter(state__in=outcomes).exclude(reason=ItemReason.REFUSED).exists()
+    return not has_outcome and items.filter(state=ItemState.WAITING).exists()
+
+
+def _get_items_that_may_not_return(run: RecoveryRun) -> models.QuerySet[RecoveryItem]:
+    warnings = Subquery(DeadLetter.objects.filter(pk=OuterRef("dead_letter_id")).values("warnings"))
+    return run.items.alias(warnings=warnings).filter(Q(warnings__contains=[{"code": WarningCode.MAY_NOT_RETURN}]))
 
 
 def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
-    """Return None once unconfirmed canaries have had time to fail again, and their connectors have checked for that."""
-    canaries = get_silent_canaries(run)
+    """Return None once unconfirmed canaries have had time to fail again, and their connectors have checked for that.
+
+    A canary that may not return is awaited until it times out, even if other letters have overtaken it.
+    """
+    if _get_items_that_may_not_return(run).filter(state=ItemState.SENT).exists():
+        return _get_outcome_wait(run, plan, database_now())
+    canaries = run.items.filter(_IS_UNCONFIRMED)
     redelivered_at = canaries.aggregate(latest=Max("ended_at"))["latest"]
     if redelivered_at is None:
         return None
@@ -133,7 +151,7 @@ def get_observation(run: RecoveryRun, plan: Plan) -> Wait | None:
     return None
 
 
-def _get_outcome_wait(run: RecoveryRun, plan: Plan, counts: ItemCounts, now: datetime) -> Wait | None:
+def _get_outcome_wait(run: RecoveryRun, plan: Plan, now: datetime, next_send_at: datetime | None = None) -> Wait | None:
     sent = run.items.filter(state=ItemState.SENT)
     totals = sent.aggregate(
         count=Count("*"), since=Min("sent_at"), until=Max("deadline_at"), due_at=Min("delayed_until")
@@ -157,4 +175,4 @@ def _get_outcome_wait(run: RecoveryRun, plan: Plan, counts: ItemCounts, now: dat
     else:
         kind = WaitKind.CANARY if plan.is_in_canary(run) or run.waiting_since else WaitKind.OUTCOMES
     error = next(iter(runs.get_retry_errors(retrying).values()), "")
-    return Wait(kind=kind, letter_ids=letter_ids, error=error, next_send_at=counts.next_extra_at, **totals)
+    return Wait(kind=kind, letter_ids=letter_ids, error=error, next_send_at=next_send_at, **totals)

@@ -373,7 +373,7 @@ LANGUAGE sql AS $$
       FROM jsonb_to_recordset(p_messages) AS s(dead_letter_id uuid, item_id uuid, source text)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l
       LEFT JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = s.item_id LIMIT 1) item ON true
-     CROSS JOIN LATERAL (SELECT deadletters_get_eta(l.metadata, l.origin, l.envelope, p_now) AS eta OFFSET 0) task
+     CROSS JOIN LATERAL (SELECT deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, p_now) AS eta OFFSET 0) task
       LEFT JOIN deadletters_remote_sources remote ON remote.name = l.source_table
      WHERE s.source = 'connector'
      ORDER BY item.position

@@ -2,8 +2,8 @@
 
 -- Returns the ETA in a Celery message of protocol 1 or 2, if it is valid and after p_now. A time without a zone is UTC.
 -- The ETA of a retry is only its backoff, which a recovery resets. See common/typed_json.py for $pairs.
-CREATE FUNCTION deadletters_read_eta(p_metadata jsonb, p_envelope jsonb, p_now timestamptz) RETURNS timestamptz
-LANGUAGE plpgsql STABLE AS $$
+CREATE FUNCTION deadletters_read_eta(p_letter uuid, p_metadata jsonb, p_envelope jsonb, p_now timestamptz) RETURNS timestamptz
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
 DECLARE
     v_fields jsonb := p_metadata -> 'headers';
     v_text text;
@@ -25,15 +25,21 @@ BEGIN
     EXCEPTION WHEN data_exception THEN
         RETURN NULL;
     END;
-    RETURN CASE WHEN v_eta > p_now THEN v_eta END;
+    IF v_eta <= p_now THEN
+        RETURN NULL;
+    END IF;
+    -- The ETA no longer applies once a person has had the task run before it.
+    PERFORM FROM deadletters_recovery_tokens t
+      WHERE t.dead_letter_id = p_letter AND t.due_at IS NOT NULL AND num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) > 0;
+    RETURN CASE WHEN NOT FOUND THEN v_eta END;
 END $$;
 
 -- Returns the time after p_now for which the sender has scheduled a letter's task, or NULL. PostgreSQL inlines it, which
 -- saves a call for most letters.
-CREATE FUNCTION deadletters_get_eta(p_metadata jsonb, p_origin jsonb, p_envelope jsonb, p_now timestamptz)
+CREATE FUNCTION deadletters_get_eta(p_letter uuid, p_metadata jsonb, p_origin jsonb, p_envelope jsonb, p_now timestamptz)
 RETURNS timestamptz LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN p_origin ->> 'message_format' = 'celery' AND p_metadata #> '{headers, eta}' IS DISTINCT FROM 'null'
-                THEN deadletters_read_eta(p_metadata, p_envelope, p_now) END
+                THEN deadletters_read_eta(p_letter, p_metadata, p_envelope, p_now) END
 $$;
 
 -- Returns the token of a letter's latest recovery, or no row. See deadletters_get_token for "id + 0".

@@ -6,7 +6,7 @@ LANGUAGE plpgsql{{by_key}} AS $$
 BEGIN
     INSERT INTO deadletters_recovery_tokens (dead_letter_id, cycle, occurrence_number, edited_version, item_id, issued_at, due_at)
     SELECT l.dead_letter_id, l.cycle + 1, l.occurrence_count, l.edited_version, l.current_item_id, p_now,
-           deadletters_get_eta(l.metadata, l.origin, l.envelope, p_now)
+           deadletters_get_eta(l.dead_letter_id, l.metadata, l.origin, l.envelope, p_now)
       FROM wh_dead_letters l
      WHERE l.dead_letter_id = ANY (p_letters) AND (l.origin IS NOT NULL OR l.source_table = 'wh_outbox');
 END $$;
@@ -25,6 +25,14 @@ CREATE FUNCTION deadletters_predates_reopening(p_issued_at timestamptz, p_reopen
 LANGUAGE sql IMMUTABLE AS $$
     SELECT (p_issued_at < p_reopened_at) IS TRUE
 $$;
+
+-- Returns the parameter names of the workers that have refused a letter, to append to its own. See common/calls.py.
+CREATE FUNCTION deadletters_get_later_parameters(p_letter uuid) RETURNS text LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN array_to_string(ARRAY(
+        SELECT ';;' || t.refusal_parameters FROM deadletters_recovery_tokens t
+         WHERE t.dead_letter_id = p_letter AND t.refusal_parameters <> '' GROUP BY 1 ORDER BY max(t.id) DESC LIMIT 20), '');
+END $$;
 
 -- Returns the token whose refusal explains why a letter is not recovered, or no row. Takes no locks.
 --
@@ -129,6 +137,11 @@ BEGIN
            AND (p_is_from_consumer OR num_nonnulls(t.failed_at, t.confirmed_at, t.retry_error) = 0)
         RETURNING * INTO v_token;
         CONTINUE WHEN NOT FOUND;
+        IF v_token.refusal_parameters <> '' THEN
+            -- The names can mask more. This resets the search entry, and makes an editor's numbered masks stale.
+            UPDATE wh_dead_letters l SET metadata = l.metadata, row_version = l.row_version + 1
+             WHERE l.dead_letter_id = v_token.dead_letter_id;
+        END IF;
 
         -- The loss of the worker or drainer that was to send the message says nothing about the message.
         v_is_lost := NOT p_is_from_consumer AND v_token.refusal_code = 'worker_lost';

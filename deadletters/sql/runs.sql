@@ -37,7 +37,8 @@ LANGUAGE sql STABLE AS $$
                 p_letter.origin ? 'linked_tasks' AND p_letter.metadata -> 'headers' ? 'deadletters-workflow-sent',
                 CASE WHEN p_letter.edited_version IS NOT NULL THEN deadletters_hash_edit(p_letter.dead_letter_id) END)::text
                 -- Calls that are scheduled for different times must neither replace nor wait for each other.
-                || concat(date_part('epoch', deadletters_get_eta(p_letter.metadata, p_letter.origin, p_letter.envelope, now())))
+                || concat(date_part('epoch', deadletters_get_eta(
+                       p_letter.dead_letter_id, p_letter.metadata, p_letter.origin, p_letter.envelope, now())))
            WHEN p_letter.source_table = 'wh_inbox' AND p_letter.metadata -> 'headers' ? 'task-backend' THEN
                 ROW(p_letter.message_type, p_letter.metadata #> '{headers,task-queue}', sha256(p_letter.envelope_raw))::text
                 || nullif(deadletters_json_start(p_letter.envelope -> 'event_data', 2147483647), '')

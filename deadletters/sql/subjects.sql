@@ -35,7 +35,9 @@ BEGIN
       LEFT JOIN LATERAL (
            SELECT coalesce(substr(l.envelope_raw, 1, p_length), convert_to(
                       deadletters_json_start(coalesce(l.envelope -> 'event_data', l.envelope), p_length), 'UTF8')),
-                  deadletters_json_start(l.metadata, p_length), coalesce(left(l.metadata ->> 'parameters', p_length), ''),
+                  deadletters_json_start(l.metadata, p_length),
+                  concat(left(l.metadata ->> 'parameters', p_length),
+                         CASE WHEN l.recoveries_total > 0 THEN deadletters_get_later_parameters(l.dead_letter_id) END),
                   CASE WHEN l.envelope_raw IS NOT NULL THEN left(l.envelope ->> 'decoded', p_length) END
             WHERE pg_column_size(l.envelope) + pg_column_size(l.metadata) < p_length OFFSET 0) contents ON true;
 END $$;

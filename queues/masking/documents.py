@@ -14,7 +14,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import Any, Self
 
-from deadletters.common.calls import get_linked_parameters, name_positions
+from deadletters.common.calls import BUILD_SEPARATOR, get_linked_parameters, name_positions
 from deadletters.common.text import make_storable
 from queues.core.json_text import (
     MAX_DEPTH,
@@ -37,6 +37,7 @@ MAX_CHARACTERS = 1_000_000
 
 _MAX_DIGITS = 4_000
 """A longer number is hidden, because clients such as `json.loads` would reject the whole response."""
+_MAX_LATER_BUILDS = 20  # As in deadletters_get_later_parameters.
 _MAX_NAME_LENGTH = 100
 _MAX_ESCAPE_LEVELS = 10
 _DOCUMENT_COST = 4
@@ -172,7 +173,7 @@ class _Walker:
         only, masked_keys: See `mask_json`. Those few keys are masked only once.
         masks: How many keys and values have been masked.
         secret_arguments: By their `id()`, the `args` and `kwargs` of tasks, with the indexes or keys of their secrets.
-        linked_parameters: The parameters of the tasks whose signatures may be in the document.
+        linked_parameters: The parameters of the tasks whose signatures may be in the document, in each build.
     """
 
     characters: int
@@ -185,12 +186,15 @@ class _Walker:
     escape_level: int = 0
     hidden_reason: Gap | None = None
     secret_arguments: dict[int, tuple[Any, set[Any]]] = field(default_factory=dict)
-    linked_parameters: dict[str, str] = field(default_factory=dict)
+    linked_parameters: dict[str, list[str]] = field(default_factory=dict)
 
     def visit_payload(self, payload: Any, parameters: str) -> Any:
         if parameters and isinstance(payload, Mapping | list | tuple):
-            self.linked_parameters = get_linked_parameters(parameters)
-            self.mark_arguments(_get_pairs(payload) or list(zip(("args", "kwargs"), payload, strict=False)), parameters)
+            call = _get_pairs(payload) or list(zip(("args", "kwargs"), payload, strict=False))
+            for text in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS):
+                self.mark_arguments(call, text)
+                for task, names in get_linked_parameters(text).items():
+                    self.linked_parameters.setdefault(task, []).append(names)
         if {"dead_letter_id", "occurrence_count", "failure"} <= (members := dict(_get_pairs(payload))).keys():
             # The message of a dead-letter hook copies an error, which can quote the secrets of another payload.
             self.secret_arguments[id(members["failure"])] = members["failure"], {"text", "detail"}
@@ -222,13 +226,16 @@ class _Walker:
         if isinstance(task := members.get("task"), str) and task in self.linked_parameters:
             # Celery may prepend a result, or for an error callback the request, the exception and the traceback.
             for skip in (0,) if members.get("immutable") is True else (0, 1, 3):
-                self.mark_arguments(pairs, self.linked_parameters[task], skip)
+                for parameters in self.linked_parameters[task]:
+                    self.mark_arguments(pairs, parameters, skip)
         elif type(members.get("it")) in (list, tuple):
             self.mark_mapped_arguments(dict(_get_pairs(task)).get("task"), members["it"])
 
     def mark_mapped_arguments(self, task: Any, rows: Sequence[Any]) -> None:
         """Find the secrets in the rows of Celery's `starmap` and `chunks`, or in the single arguments of its `map`."""
-        if isinstance(task, str) and (parameters := self.linked_parameters.get(task)):
+        if not isinstance(task, str):
+            return
+        for parameters in self.linked_parameters.get(task, ()):
             first_name = name_positions(parameters, 1)[0].lstrip("*")
             for index, row in enumerate(rows):
                 self.mark_arguments([("args", row)], parameters)

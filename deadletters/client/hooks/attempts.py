@@ -107,12 +107,19 @@ class Outcome:
     """When the retry of a recovered task is due. `retry_error` is the summary of its reason."""
     retry_error: str = field(default="", repr=False)
     logged_warning: str = ""
-    """The first warning or error that a recovered task logged before it returned."""
+    """The first warning or error that a recovered or redelivered task logged before it returned."""
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: LetterWarning) -> "Outcome":
         reason = next((_REASONS[base] for base in type(error).__mro__ if base in _REASONS), SourceReason.TASK_RAISED)
         return cls(states.FAILURE, attribution(error), reason, warnings, error_classes=list_error_classes(error))
+
+    def has_logged_problem(self, recovery: Recovery | None) -> bool:
+        """Return True if the task's return must not close a letter.
+
+        A redelivery that logs a warning may have found a dead worker's lock. A recovery's receipt shows its warning.
+        """
+        return self.has_logged_error or (recovery is None and bool(self.logged_warning))
 
     def dump(self) -> str:
         failure = self.failure and [self.failure.text, self.failure.structure()]
@@ -160,7 +167,8 @@ class Attempt:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
         keeps_records = self.fails_on_logged_error or self.recovery is not None
-        errors = CaughtErrors(keeps_records, self.earlier_error, self.excluded_errors, self.recovery is not None)
+        keeps_warning = self.follows_delivery or self.recovery is not None
+        errors = CaughtErrors(keeps_records, self.earlier_error, self.excluded_errors, keeps_warning)
         previous_errors = current_errors.set(errors)
         try:
             yield
@@ -219,8 +227,8 @@ class ObservedTrace:
         outcome = self.attempt.outcome
         if outcome is None:  # For example, Celery has skipped a duplicate. That is no evidence of a success.
             return result if result[0] else TraceResult(result, Outcome(states.RETRY))
-        if outcome.state == states.SUCCESS and outcome.has_logged_error:
-            journal.mark(self.attempt.slot, journal.LOGGED_ERROR)
+        if outcome.state == states.SUCCESS and outcome.has_logged_problem(self.attempt.recovery):
+            journal.mark(self.attempt.slot, journal.LOGGED_PROBLEM)
         elif outcome.state in (states.SUCCESS, states.RETRY):
             journal.mark(self.attempt.slot, journal.SUCCEEDED if outcome.state == states.SUCCESS else journal.RETRIED)
         is_plain = outcome.state == states.SUCCESS and not (outcome.has_logged_error or outcome.logged_warning)

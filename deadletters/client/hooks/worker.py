@@ -468,7 +468,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
                     task_name=self.type, token=self.recovery.token, logged_warning=outcome.logged_warning
                 )
             if outcome.state == states.SUCCESS and self.follows_delivery:
-                capture.spool.add(describe_success(self.describe(), has_logged_error=outcome.has_logged_error))
+                has_logged_problem = outcome.has_logged_problem(self.recovery)
+                capture.spool.add(describe_success(self.describe(), has_logged_problem=has_logged_problem))
         self.end_delivery(outcome.state)
 
     def report_retry(self, outcome: Outcome) -> None:
@@ -502,8 +503,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def end_delivery(self, state: str) -> None:
         if self.delivery:
-            has_logged_error = bool(self.outcome and self.outcome.has_logged_error)
-            self.consumer.deliveries.end(self.delivery, state, has_logged_error=has_logged_error)
+            has_logged_problem = bool(self.outcome and self.outcome.has_logged_problem(self.recovery))
+            self.consumer.deliveries.end(self.delivery, state, has_logged_problem=has_logged_problem)
         if self.follows_delivery and not (self.is_requeued or self.is_interrupted):
             self.consumer.deliveries.deaths.reset(self.key)
 

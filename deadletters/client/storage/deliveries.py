@@ -123,12 +123,12 @@ class Deliveries:
             self._warn_about_write(error)
         return delivery
 
-    def end(self, delivery: Delivery, state: str, *, has_logged_error: bool = False) -> None:
+    def end(self, delivery: Delivery, state: str, *, has_logged_problem: bool = False) -> None:
         """Erase a delivery here and on the dashboard. Its failure or receipt must be in the spool already."""
         if self.active.pop(delivery.record_id, None) is None:
             return
         if delivery.is_reported:
-            self.capture.spool.add(_describe_end(delivery.values, state, has_logged_error=has_logged_error))
+            self.capture.spool.add(_describe_end(delivery.values, state, has_logged_problem=has_logged_problem))
         slot, delivery.slot = delivery.slot, None
         if slot and (current := self.journal) and slot[0] == current.path:
             try:
@@ -225,7 +225,7 @@ class Deliveries:
                     self._warn("damage", f"The journal {path} of a dead worker was damaged. A task may have no letter.")
                 elif "worker" in entry.values:
                     worker = entry
-                elif entry.progress in (journal.SUCCEEDED, journal.LOGGED_ERROR, journal.RETRIED):
+                elif entry.progress in (journal.SUCCEEDED, journal.LOGGED_PROBLEM, journal.RETRIED):
                     for record in _describe_finished(entry):
                         spool.store(record)
                     deaths.reset(entry.values["task"])
@@ -315,12 +315,12 @@ def _get_start(values: dict[str, Any]) -> str:
     return datetime.fromtimestamp(int(values["record_id"].partition("-")[0]) / 1e9, UTC).isoformat()
 
 
-def _describe_end(values: dict[str, Any], state: str, *, has_logged_error: bool) -> Record:
+def _describe_end(values: dict[str, Any], state: str, *, has_logged_problem: bool) -> Record:
     record = {"kind": "ended", "running_id": values["record_id"], "id": values["task"][1], "state": state}
-    return record | {"has_logged_error": has_logged_error}
+    return record | {"has_logged_problem": has_logged_problem}
 
 
-def describe_success(values: dict[str, Any], *, has_logged_error: bool) -> Record:
+def describe_success(values: dict[str, Any], *, has_logged_problem: bool) -> Record:
     """Return the record of a task that has returned after a redelivery. Another delivery may have a letter."""
     task_name, task_id, token = values["task"]
     body, _, encoding, _, _, delivery_info = values["message"]
@@ -331,17 +331,19 @@ def describe_success(values: dict[str, Any], *, has_logged_error: bool) -> Recor
         "succeeded_at": datetime.now(UTC).isoformat(),
         # A recovery has a receipt, and says nothing about the original message.
         "digest": None if token else compute_message_digest(task_name, queue, get_body_bytes(body, encoding)),
-        "has_logged_error": has_logged_error,
+        "has_logged_problem": has_logged_problem,
     }
 
 
 def _describe_finished(entry: Entry) -> Iterator[Record]:
     """Yield the records of a task that finished just before its worker died."""
     values, has_succeeded = entry.values, entry.progress != journal.RETRIED
-    has_logged_error = entry.progress == journal.LOGGED_ERROR
+    has_logged_problem = entry.progress == journal.LOGGED_PROBLEM
     task_name, _, token = values["task"]
     if has_succeeded and values["needs_receipt"]:
         yield {"kind": "receipt", "token": token, "type": task_name, "succeeded_at": _get_start(values)}
     if has_succeeded and values["follows_delivery"]:
-        yield describe_success(values, has_logged_error=has_logged_error) | {"succeeded_at": _get_start(values)}
-    yield _describe_end(values, states.SUCCESS if has_succeeded else states.RETRY, has_logged_error=has_logged_error)
+        yield describe_success(values, has_logged_problem=has_logged_problem) | {"succeeded_at": _get_start(values)}
+    yield _describe_end(
+        values, states.SUCCESS if has_succeeded else states.RETRY, has_logged_problem=has_logged_problem
+    )

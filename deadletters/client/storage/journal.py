@@ -33,8 +33,8 @@ WAITING, STARTED, SUCCEEDED, RETRIED, STOPPING = range(5)
 """The values of an entry's first mark, which the process that runs the task sets."""
 ACKNOWLEDGED = 5
 """The value of the second mark, which the main process sets."""
-LOGGED_ERROR = 6
-"""Replaces `SUCCEEDED` for a task that logged an error and returned."""
+LOGGED_PROBLEM = 6
+"""Replaces `SUCCEEDED` if `Outcome.has_logged_problem`."""
 
 _MARK = struct.Struct("<BI")
 """A value and the entry's checksum. A process that is being killed can mark a slot that has since been reused."""

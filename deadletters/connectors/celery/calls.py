@@ -50,18 +50,20 @@ def compute_digest(task: TaskMessage, body: bytes, headers: Mapping[str, Any]) -
         return None
 
 
-def compute_message_digest(
-    name: str, body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]
+def compute_generic_digest(
+    name: str, identity: str | None, body: bytes, headers: Mapping[str, Any], properties: Mapping[str, Any]
 ) -> str | None:
-    """Return the digest of a call in a format other than Celery's, of which only the tracing headers are ignored.
+    """Return the digest of a call in a format other than Celery's, without its tracing headers, ID and time.
 
-    An empty message has none, because its ID may be what names the work.
+    An empty message has none, because its ID may be what names the work. So may a header that repeats the ID.
     """
     if body in (b"", b"{}", b"[]", b"null"):
         return None
     # Celery's header names, such as "lang", can mean anything here.
     kept = _get_application_headers(headers) | {key: headers[key] for key in PROTOCOL_HEADERS & headers.keys()}
-    parts = [name, typed_json.encode(kept), typed_json.encode(dict(properties))]
+    ignored = {"timestamp", "message_id"} if properties.get("message_id") == identity else {"timestamp"}
+    properties = {key: value for key, value in properties.items() if key not in ignored}
+    parts = [name, typed_json.encode(kept), typed_json.encode(properties)]
     return sha256(json.dumps(parts, sort_keys=True).encode() + body).hexdigest()[:32]
 
 

@@ -20,7 +20,7 @@ from deadletters.connectors.importing.matching import NAMESPACE, get_source_id
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
 from deadletters.models import TaskDelivery
 
-LOGGED_ERROR = "LOGGED_ERROR"
+LOGGED_PROBLEM = "LOGGED_PROBLEM"
 """The state of a delivery that logged an error and returned. It does not settle a death."""
 
 
@@ -37,8 +37,8 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
         that have ended, or whose death is now certain.
     """
     states = {
-        get_key(source, ending.running_id): LOGGED_ERROR
-        if ending.state == "SUCCESS" and ending.has_logged_error
+        get_key(source, ending.running_id): LOGGED_PROBLEM
+        if ending.state == "SUCCESS" and ending.has_logged_problem
         else ending.state
         for ending in batch.endings
     }
@@ -64,7 +64,7 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
                 letter_ids += [delivery.dead_letter_id] if delivery.dead_letter_id else []
     TaskDelivery.objects.bulk_update(rows, ["state", "source_id", "started_at", "missed_checks"])
 
-    unknown = [row.key for row in rows if row.state in ("", LOGGED_ERROR) and not row.dead_letter_id]
+    unknown = [row.key for row in rows if row.state in ("", LOGGED_PROBLEM) and not row.dead_letter_id]
     new_ids = _find_unsettled(source, [deaths[key] for key in unknown if key in deaths])
     messages = [message for message in batch.messages if not message.is_death or message.failure_id in new_ids]
     if tasks := [death.type for death in deaths.values() if death.failure_id in new_ids]:

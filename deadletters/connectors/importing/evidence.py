@@ -23,7 +23,7 @@ from deadletters.common.failures.warnings import (
     LetterWarning,
     WarningCode,
 )
-from deadletters.connectors.importing.deaths import LOGGED_ERROR
+from deadletters.connectors.importing.deaths import LOGGED_PROBLEM
 from deadletters.connectors.importing.matching import get_fallback_id
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
@@ -107,11 +107,11 @@ class _Evidence:
             return False
         failed_at = datetime.fromisoformat(warning["failed_at"])
         for death, state in zip(self.deaths, self.list_death_states(), strict=True):
-            if death.started_at == failed_at and state in ("SUCCESS", LOGGED_ERROR, "REVOKED", "IGNORED"):
+            if death.started_at == failed_at and state in ("SUCCESS", LOGGED_PROBLEM, "REVOKED", "IGNORED"):
                 return True
         times = [self.dequeued.get(warning["delivery"])]
         if warning["delivery"] == ORIGINAL_MESSAGE:
-            times = [self.letter.dequeued_at, self.successes.same_call, self.successes.logged_error]
+            times = [self.letter.dequeued_at, self.successes.same_call, self.successes.logged_problem]
         return any(time and time >= failed_at for time in times)
 
     def list_warnings(self, now: datetime) -> list[dict[str, Any]]:
@@ -124,7 +124,7 @@ class _Evidence:
                 warning = WORKER_DIED_WARNING._replace(code=code)._asdict()
                 warnings.insert(0, warning | {"delivery": LOST_DELIVERIES, "since": now.isoformat()})
                 warnings.sort(key=lambda each: each["code"] != WarningCode.DONE_BEFORE)
-        has_returned = self.has_success or any(death.state in ("SUCCESS", LOGGED_ERROR) for death in self.deaths)
+        has_returned = self.has_success or any(death.state in ("SUCCESS", LOGGED_PROBLEM) for death in self.deaths)
         if has_returned and not any(each["code"] == WarningCode.DONE_BEFORE for each in warnings):
             warnings.insert(0, SUCCESS_WARNING._asdict() | {"since": now.isoformat()})
         return warnings

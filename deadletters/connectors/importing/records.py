@@ -115,7 +115,7 @@ def parse_record(record: Mapping[str, Any]) -> ParsedRecord:
             return _parse_success(record)
         case "ended":
             values = read_fields(
-                record, {"running_id": str, "state": str, "has_logged_error": bool}, required=("running_id", "state")
+                record, {"running_id": str, "state": str, "has_logged_problem": bool}, required=("running_id", "state")
             )
             if values["state"] not in ENDED_STATES:
                 raise ValueError(f'"state" must be one of {", ".join(ENDED_STATES)}')
@@ -212,11 +212,13 @@ def _read_warnings(values: Mapping[str, Any]) -> list[LetterWarning]:
 
 
 def _parse_success(record: Mapping[str, Any]) -> Success:
-    types = {"id": str, "succeeded_at": str, "digest": str, "has_logged_error": bool}
+    types = {"id": str, "succeeded_at": str, "digest": str, "has_logged_problem": bool}
     values = read_fields(record, types, required=("id",))
     if (digest := values.get("digest", "")) and not re.fullmatch("[0-9a-f]{64}", digest):
         raise ValueError('"digest" must be a SHA-256 hash in lower-case hexadecimal')
-    return Success(values["id"], _read_utc_time(values, "succeeded_at"), digest, values.get("has_logged_error", False))
+    return Success(
+        values["id"], _read_utc_time(values, "succeeded_at"), digest, values.get("has_logged_problem", False)
+    )
 
 
 def _read_time(values: Mapping[str, Any], name: str) -> datetime | None:

@@ -21,7 +21,7 @@ from deadletters.common.json_view import ViewLimits, build_view
 from deadletters.common.text import excerpt, excerpt_ends
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.base import Connector, ImportedMessage, SourceKind
-from deadletters.connectors.celery.calls import compute_digest, compute_message_digest
+from deadletters.connectors.celery.calls import compute_digest, compute_generic_digest
 from deadletters.connectors.importing.matching import (
     MAX_TYPE_LENGTH,
     NAMESPACE,
@@ -143,7 +143,7 @@ class RowBuilder:
         """Return the digest that identical calls share, or None if the message is not known to be a call."""
         message = arrival.message
         if self.connector.kind is SourceKind.REMOTE_WORKER and message.message_format != CELERY_FORMAT:
-            return compute_message_digest(message.type, message.body, headers, message.properties)
+            return compute_generic_digest(message.type, message.identity, message.body, headers, message.properties)
         return compute_digest(arrival.task, message.body, headers) if arrival.task else None
 
     def describe_message(self, arrival: Arrival, letter: Candidate | None) -> dict[str, Any]:

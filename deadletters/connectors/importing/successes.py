@@ -1,6 +1,6 @@
 """Remember the messages that have succeeded without a token, for their present and future letters.
 
-A success always has a `MessageSuccess` under its message's ID. If it has a digest or has logged an error, its time is
+A success always has a `MessageSuccess` under its message's ID. If it has a digest or has logged a problem, its time is
 kept in a second one, whose key includes these. A success of one call therefore never replaces that of another.
 """
 
@@ -19,25 +19,25 @@ class SuccessTimes(NamedTuple):
 
     Attributes:
         unknown_call: The report had no digest, as those of 0.1.0 and 0.2.0.
-        same_call: With the same type, queue and body, and without logging an error.
-        logged_error: The same call logged an error and returned.
+        same_call: With the same type, queue and body, and without logging a problem.
+        logged_problem: The same call logged a warning or an error, and returned.
     """
 
     unknown_call: datetime | None = None
     same_call: datetime | None = None
-    logged_error: datetime | None = None
+    logged_problem: datetime | None = None
 
     def settles_death(self, started_at: datetime | None) -> bool:
         return any(time and started_at and time >= started_at for time in (self.unknown_call, self.same_call))
 
 
-def _get_key(source_id: UUID, digest: str, *, has_logged_error: bool) -> UUID:
-    return uuid5(source_id, f"{digest} {has_logged_error}")
+def _get_key(source_id: UUID, digest: str, *, has_logged_problem: bool) -> UUID:
+    return uuid5(source_id, f"{digest} {has_logged_problem}")
 
 
 def _list_keys(source_id: UUID, digest: str) -> list[UUID]:
     """Return a key for each field of `SuccessTimes`."""
-    return [source_id, *(_get_key(source_id, digest, has_logged_error=flag) for flag in (False, True))]
+    return [source_id, *(_get_key(source_id, digest, has_logged_problem=flag) for flag in (False, True))]
 
 
 def save_successes(source: str, successes: Sequence[Success]) -> None:
@@ -45,9 +45,9 @@ def save_successes(source: str, successes: Sequence[Success]) -> None:
     reported: list[tuple[UUID, datetime | None]] = []
     for success in successes:
         key = get_source_id(success.identity)
-        if success.digest or success.has_logged_error:
+        if success.digest or success.has_logged_problem:
             reported.append((key, None))
-            key = _get_key(key, success.digest, has_logged_error=success.has_logged_error)
+            key = _get_key(key, success.digest, has_logged_problem=success.has_logged_problem)
         reported.append((key, success.succeeded_at))
     known = MessageSuccess.objects.filter(connector=source, source_id__in=list(dict(reported)))
     times = dict(known.values_list("source_id", "succeeded_at"))

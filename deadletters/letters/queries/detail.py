@@ -75,8 +75,7 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if lock:
         letters = letters.select_for_update()
     letter: Any = letters.get(pk=dead_letter_id)
-    new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
-    letter.masked_view = MaskedLetter(copy(letter), new_parameters=new_parameters)  # The copy keeps the original error.
+    letter.masked_view = MaskedLetter(copy(letter))  # The copy keeps the original error.
     letter.error_text = letter.masked_view.secrets.hide(letter.error_text)
     letter.logged_warning = letter.masked_view.secrets.hide(letter.logged_warning or "")
     if letter.refusal:
@@ -96,7 +95,10 @@ def get_notices(letter: DeadLetter) -> dict[str, Any]:
 
 def get_call_choices(letter: DeadLetter) -> list[CallChoice]:
     """Return the calls between which a person has to choose, for a letter from `get_letter`."""
-    return describe_choices(letter.message_type, mask_letter(letter), fits_by_name=letter.fits_by_name)
+    new_parameters = letter.refused_token.refusal_parameters if letter.refused_token else None
+    if new_parameters is None:
+        return []
+    return describe_choices(letter.message_type, mask_letter(letter), new_parameters, fits_by_name=letter.fits_by_name)
 
 
 def get_secrets(letter: DeadLetter) -> Secrets:

@@ -312,7 +312,7 @@ def _match_streams(stream_ids: Sequence[UUID]) -> Q:
     return Q(stream_id__in=stream_ids) | Q(pk__in=letter_ids)
 
 
-def _match_warned(run_id: UUID | None) -> Q:
+def _match_logged_warning(run_id: UUID | None) -> Q:
     """Match the letters that logged a warning when a run recovered them, and that have no later receipt."""
     if not run_id:
         return Q()
@@ -341,7 +341,7 @@ def _apply_indexed_filters(
         "dead_lettered_at__lt": until,
     }
     letters: QuerySet[DeadLetter] = DeadLetter.objects.filter(
-        _match_streams(filters.stream_ids), _match_warned(filters.warned_run_id)
+        _match_streams(filters.stream_ids), _match_logged_warning(filters.logged_warning_run_id)
     )
     letters = letters.filter(**{lookup: value for lookup, value in lookups.items() if value is not None})
     if not (filters.status or include_recovered):

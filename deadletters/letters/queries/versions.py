@@ -8,7 +8,7 @@ from django.db.models import QuerySet, TextField
 from django.db.models.functions import Cast
 
 from deadletters.models import DeadLetter, DeadLetterPayload
-from deadletters.payloads.letters import LETTER_PAYLOAD, PARAMETERS, select_payload
+from deadletters.payloads.letters import LETTER_PARAMETERS, LETTER_PAYLOAD, select_payload
 
 MAX_LISTED = 50
 PAYLOADS_PER_QUERY = 25
@@ -38,7 +38,7 @@ def get_first_bytes(dead_letter_id: UUID, length: int, version: int | None = Non
 
 def get_parameters(dead_letter_id: UUID) -> str:
     """Return the names with which every version of a payload must be masked, or raise `DeadLetter.DoesNotExist`."""
-    return str(DeadLetter.objects.values_list(PARAMETERS, flat=True).get(pk=dead_letter_id))
+    return str(DeadLetter.objects.values_list(LETTER_PARAMETERS, flat=True).get(pk=dead_letter_id))
 
 
 def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[tuple[DeadLetter, bytes, str]]:
@@ -47,7 +47,9 @@ def iter_first_bytes(dead_letter_ids: Sequence[UUID], length: int) -> Iterator[t
     Only the letter's source and origin are loaded.
     """
     payload = select_payload(LETTER_PAYLOAD, length)
-    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(payload=payload, parameters=PARAMETERS)
+    letters: Any = DeadLetter.objects.only("source_table", "origin").annotate(
+        payload=payload, parameters=LETTER_PARAMETERS
+    )
     for start in range(0, len(dead_letter_ids), PAYLOADS_PER_QUERY):
         batch = letters.filter(pk__in=dead_letter_ids[start : start + PAYLOADS_PER_QUERY])
         for letter in batch.order_by("dead_lettered_at"):

@@ -123,9 +123,7 @@ def bulk_triage(
                 started_at = log.record(actor=actor, action="bulk_triage", after=request, reason=reason).at
             selected = DeadLetter.objects.filter(pk__in=batch)
             left_out = 0 if sources.is_all else selected.exclude(sources.as_filter()).count()
-            letters = list(
-                selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.restriction_columns)
-            )
+            letters = list(selected.filter(sources.as_filter()).locked().only(*TRIAGE_COLUMNS, *rule.obstacle_columns))
             allowed = [letter for letter in letters if not rule.get_obstacle(letter)]
             refused = find_refused_retries(allowed, values)
             allowed = [letter for letter in allowed if letter.pk not in refused]

@@ -18,7 +18,7 @@ from django.core.exceptions import ValidationError
 from django.core.files.base import ContentFile
 from django.core.files.storage import storages
 from django.db import DataError, IntegrityError, OperationalError, connection, transaction
-from django.db.models import BooleanField, Exists, OuterRef, Q, QuerySet
+from django.db.models import BooleanField, Exists, F, OuterRef, Q, QuerySet
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Greatest
 from uuid_utils.compat import uuid7
@@ -67,6 +67,10 @@ _IS_GROUP_HELD = RawSQL(
     [],
     output_field=BooleanField(),
 )
+# That hold only awaits the next recovery. A hold that follows a release is a decision of its own.
+_IS_HELD_BY_REOPENING = Q(
+    Q(decided_at=None) | Q(decided_at__lt=F("reopened_at")), reopened_at__isnull=False, held_by_group=None
+)
 
 
 def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
@@ -84,7 +88,7 @@ def get_expired_letters() -> Mapping[str, QuerySet[DeadLetter]]:
                 closed_at=Greatest("dead_lettered_at", "recovered_at", "redelivered_at", "given_up_at")
             )
             .filter(recovery_status=STATUSES[status], dead_lettered_at__lt=cutoff, closed_at__lt=cutoff)
-            .exclude(operator_disposition=Disposition.HOLD_INDEFINITELY)
+            .filter(~Q(operator_disposition=Disposition.HOLD_INDEFINITELY) | _IS_HELD_BY_REOPENING)
             .exclude(Exists(restored))
             .exclude(IS_LEGALLY_HELD)
         )

@@ -64,6 +64,9 @@ def get_wait(letter: DeadLetter, *, now: datetime) -> LetterWait | None:
 
 def get_eta(letter: DeadLetter) -> datetime | None:
     """Return the future time for which the sender has scheduled a letter's task, and until which a recovery waits."""
-    sql = "SELECT deadletters_get_eta(metadata, origin, envelope, now()) FROM wh_dead_letters WHERE dead_letter_id = %s"
+    sql = """
+        SELECT deadletters_get_eta(dead_letter_id, metadata, origin, envelope, now())
+          FROM wh_dead_letters WHERE dead_letter_id = %s
+    """
     eta: datetime | None = fetch_value(sql, [letter.pk]) if letter.is_celery_task else None
     return eta

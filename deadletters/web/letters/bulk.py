@@ -185,7 +185,7 @@ def apply(request: HttpRequest) -> HttpResponse:
 
 def _get_letters(selection: SelectionForm, *, lock: bool = False) -> Sequence[DeadLetter]:
     letters = DeadLetter.objects.filter(pk__in=selection.permitted_ids).order_by("pk")
-    columns = (*STATE_COLUMNS, *TRIAGE_COLUMNS, *selection.cleaned_data["action"].restriction_columns)
+    columns = (*STATE_COLUMNS, *TRIAGE_COLUMNS, *selection.cleaned_data["action"].obstacle_columns)
     return list((letters.locked() if lock else letters).only(*columns))
 
 

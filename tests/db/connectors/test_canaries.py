@@ -248,3 +248,28 @@ def test_cancelling_does_not_take_back_a_recovery_whose_claim_was_lost(operator)
     assert RemoteWorker().claim() == []
     worker.send(receipt(published["token"]))
     assert DeadLetter.objects.get().recovery_status == RECOVERED
+
+
+@pytest.mark.parametrize(("ending", "state"), [("receipt", "running"), ("timeout", "paused"), ("lost claim", "paused")])
+def test_other_letters_do_not_pass_for_a_canary_that_may_not_return(operator, ending, state):
+    worker = RemoteWorker()
+    ids = [worker.fail(id=f"task-{number}", body=f"[{number}]").pk for number in range(7)]
+    DeadLetter.objects.filter(pk__in=ids[5:]).update(warnings=MAY_NOT_RETURN)
+    run_id = start_run(operator, Letters(ids=ids), Plan(canary=1, stop_share=0.9))
+    dispatch_runs(AMPLE_SECONDS)
+    (marked,) = worker.claim()
+    RecoveryItem.objects.update(sent_at=F("sent_at") - timedelta(seconds=40))
+    dispatch_runs(AMPLE_SECONDS)
+    (extra,) = worker.claim()
+    worker.send(acknowledgement(extra), receipt(extra["token"]))
+    dispatch_runs(AMPLE_SECONDS)
+    assert item_counts(run_id) == {"sent": 1, "recovered": 1, "waiting": 5}
+
+    if ending == "receipt":
+        worker.send(acknowledgement(marked), receipt(marked["token"]))
+    elif ending == "timeout":
+        worker.send(acknowledgement(marked))
+        RecoveryItem.objects.filter(state="sent").update(deadline_at=timezone.now() - timedelta(hours=1))
+    lose_claims()
+
+    assert RecoveryRun.objects.values_list("state", "has_passed_canary").get() == (state, ending == "receipt")

@@ -45,9 +45,10 @@ def test_task_that_sqs_delivers_again_is_closed_or_stops_waiting(deploy, reporti
     assert (get_state(always), DeadLetter.objects.count()) == ((RecoveryStatus.PENDING, {"may_have_run"}), 2)
 
 
-def test_redelivery_that_logs_an_error_does_not_close_the_letter_of_a_death(deploy, settings):
+@pytest.mark.parametrize("task", ["log_after_release", "warn_after_release"])
+def test_redelivery_that_logs_a_problem_does_not_close_the_letter_of_a_death(deploy, settings, task):
     project = Project(deploy, Setup("prefork"))
-    task_id = project.send("log_after_release")
+    task_id = project.send(task)
     project.wait_for("started", task_id)
     project.deployment.kill_worker()
     with Redis(unix_socket_path=settings.CELERY_BROKER_URL.removeprefix("redis+socket://")) as valkey:

@@ -10,6 +10,7 @@ import pytest
 from celery import Celery, current_task, signals
 from celery.app.trace import build_tracer
 from celery.exceptions import Ignore
+from celery.utils.log import LoggingProxy
 
 from deadletters.client import Subject, attributed, report_failure
 from deadletters.client.error_classes import name_classes
@@ -41,7 +42,7 @@ def app(monkeypatch):
 
 @pytest.fixture
 def run(app):
-    def run(function, *, fails_on_logged_error=True, recovery=None, excluded=(), **options):
+    def run(function, *, fails_on_logged_error=True, recovery=None, excluded=(), follows_delivery=False, **options):
         """Return the outcome that the main process receives, which is None for a plain success."""
 
         def body():
@@ -54,6 +55,7 @@ def run(app):
             recovery,
             fails_on_logged_error=fails_on_logged_error,
             excluded_errors=name_classes(excluded),
+            follows_delivery=follows_delivery,
         )
         trace = ObservedTrace(build_tracer(task.name, task, app=app), attempt, "")
         result = trace("id", [], {}, {"id": "id", "delivery_info": {}})
@@ -93,7 +95,7 @@ def test_a_caught_error_is_described_as_if_the_task_had_raised_it(run, handle):
     assert (outcome.failure.message, outcome.warnings) == ("ConnectionError: SMTP is down", (CAUGHT_WARNING,))
 
 
-def test_only_a_recovery_reports_its_first_warning(run):
+def test_a_recovery_reports_its_first_warning(run):
     def task():
         log.info("Started")
         log.warning("Lock %s is taken", 7)
@@ -107,6 +109,13 @@ def test_only_a_recovery_reports_its_first_warning(run):
 
 def test_a_recovery_reports_an_error_that_is_not_its_failure(run):
     assert run(send, recovery=Recovery("token", "id"), excluded=[ConnectionError]).logged_warning == "Not sent"
+
+
+def test_a_warning_of_a_redelivery_is_a_problem_but_its_printed_output_is_not(run):
+    outcome = run(lambda: log.warning("Locked"), follows_delivery=True)
+
+    assert (outcome.state, outcome.has_logged_error, outcome.has_logged_problem(None)) == ("SUCCESS", False, True)
+    assert run(lambda: print("Done", file=LoggingProxy(log, logging.WARNING)), follows_delivery=True) is None
 
 
 def test_a_warning_of_a_hook_is_not_reported(run):

@@ -76,7 +76,7 @@ def worker():
 
 
 QUEUED, DIED = error(1, "in_flight"), death(1, "in_flight")
-LOGGED = {"record_id": "end", "kind": "ended", "running_id": "death", "state": "SUCCESS", "has_logged_error": True}
+LOGGED = {"record_id": "end", "kind": "ended", "running_id": "death", "state": "SUCCESS", "has_logged_problem": True}
 STORIES = {
     "known success": ([QUEUED, error(2, "in_flight"), success(3)], RECOVERED, set()),
     "later success of another call": ([QUEUED, success(2), success(3, body="[]")], RECOVERED, set()),
@@ -84,7 +84,7 @@ STORIES = {
     "other arguments": ([QUEUED, success(2, body="[]")], OPEN, {"done_before", "in_flight"}),
     "other queue": ([death(1), success(2, queue="other")], OPEN, {"done_before", "may_have_run"}),
     "old client": ([error(1), success(2, digest=None)], OPEN, {"done_before"}),
-    "redelivery logs an error": ([DIED, success(2, has_logged_error=True)], OPEN, {"done_before", "may_have_run"}),
+    "redelivery logs an error": ([DIED, success(2, has_logged_problem=True)], OPEN, {"done_before", "may_have_run"}),
     "frozen task logs an error": ([DIED, LOGGED], OPEN, {"done_before", "may_have_run"}),
     "redelivery fails after a death": ([DIED, error(2)], OPEN, {"may_have_run"}),
     "first copy may have charged": ([QUEUED, error(2, "may_have_run")], OPEN, {"may_have_run"}),

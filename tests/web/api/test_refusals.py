@@ -8,6 +8,7 @@ import pytest
 from django.utils import timezone
 
 from deadletters.letters import services
+from deadletters.letters.services.edit import get_draft
 from deadletters.lifecycle import Decision
 from deadletters.models import (
     DeadLetter,
@@ -18,10 +19,11 @@ from deadletters.models import (
     RecoveryStatus,
     SourceWorker,
 )
+from deadletters.payloads.secrets import hide_secrets
 from deadletters.policies.decisions import decide
 from deadletters.recovery import builds, scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
-from queues.db import fetch_value
+from queues.db import execute, fetch_value
 from queues.models import OutboxMessage
 from tests.support import shell
 from tests.support.budgets import AMPLE_SECONDS
@@ -145,7 +147,7 @@ def test_policy_recovers_a_refused_letter_once_the_old_build_has_gone(policy, fi
 
 
 @pytest.mark.parametrize(("names", "expected"), [("112120", [1, 0, 1, 0, 0, 1]), ([""] * 5, [1, 1, 1, 1, 0])])
-def test_each_build_releases_once_and_restarts_a_few_times(policy, worker, names, expected):
+def test_build_that_has_refused_releases_nothing_and_restarts_release_a_few_times(policy, worker, names, expected):
     worker.fail()
     counts = []
     for build in names:
@@ -216,3 +218,30 @@ def test_another_destination_releases_a_refusal_that_it_can_end(code, queue, hol
 
     claim_automatic(worker)
     assert (DeadLetter.objects.get().hold_reason, OutboxMessage.objects.count()) == (hold_reason, 0)
+
+
+def test_build_releases_again_after_a_rollback_a_few_times(worker, operator):
+    letter, holds = worker.fail(), []
+    for _ in range(4):
+        old = deploy("1")
+        services.recover(dead_letter_id=letter.pk, user=operator)
+        refuse(old, *old.claim(), build="1")
+        claim_automatic(deploy("2"))
+        holds.append(DeadLetter.objects.get().hold_reason)
+
+    assert holds == [None, None, None, "needs_build"]
+
+
+def test_names_of_a_refusal_keep_masking_the_letter(worker, operator, page):
+    secret, lead = "zq7zq7zq7", create_user("lea", "Leads")
+    headers, body = {"task": "billing.charge", "id": "task-1"}, f'[[7, "{secret}"], {{}}, {{}}]'
+    letter = worker.fail(message_format="celery", headers=headers, body=body, parameters="user, note")
+    execute("UPDATE deadletters_search_entries SET payload = %s", [body])
+    refuse(worker, claim(worker, letter), parameters="user, password, note")
+
+    assert services.recover(dead_letter_id=letter.pk, user=operator, by_position=True).is_sent
+
+    assert secret not in page.get(letter.get_absolute_url()).text
+    assert secret not in hide_secrets(letter.pk, f"Invalid: {secret}")
+    assert secret not in get_draft(dead_letter_id=letter.pk, user=lead).text
+    assert fetch_value("SELECT payload FROM deadletters_search_entries") is None

@@ -17,6 +17,7 @@ from deadletters.letters import services
 from deadletters.letters.queries import timeline
 from deadletters.letters.queries.counts import read_counters
 from deadletters.letters.queries.detail import get_letter
+from deadletters.letters.services.retention import get_expired_letters
 from deadletters.lifecycle import HELD, OPEN, RECOVERED, RECOVERING, Decision
 from deadletters.models import DeadLetter, Disposition, FailureGroup, RecoveryPolicy, RecoveryRun
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -202,3 +203,19 @@ def test_timeline_keeps_the_first_recovery(worker, letter, operator, send, token
     assert sent.by == operator.username
     assert returned.text.startswith("Locked")
     assert "zq7" not in returned.text
+
+
+@pytest.mark.parametrize(("actions", "expires"), [([], True), (["release", "hold"], False)])
+def test_hold_of_reopening_does_not_prevent_retention(
+    worker, letter, token, send, operator, settings, actions, expires
+):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "RETENTION_DAYS": {"recovered": 1}}
+    reopen(letter, operator)
+    for action in actions:
+        services.change_letter(dead_letter_id=letter.pk, user=operator, action=action)
+    worker.send(receipt(send()["token"]))
+
+    past = timezone.now() - timedelta(days=2)
+    DeadLetter.objects.update(dead_lettered_at=past, recovered_at=past, redelivered_at=past)
+
+    assert get_expired_letters()["recovered"].exists() is expires

@@ -11,9 +11,10 @@ from django.utils import timezone
 from deadletters.common import typed_json
 from deadletters.connectors.remote import claims
 from deadletters.filters.selection import Letters
+from deadletters.groups import rollup
 from deadletters.letters.services import change_letter, recover
-from deadletters.lifecycle import MAX_RETRY_DELAY
-from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryRun
+from deadletters.lifecycle import MAX_RETRY_DELAY, OPEN
+from deadletters.models import DeadLetter, OperatorAction, RecoveryItem, RecoveryPolicy, RecoveryRun
 from deadletters.operations.services import run_now
 from deadletters.recovery import services, timeouts, waits
 from deadletters.recovery.dispatcher import dispatch_runs
@@ -30,6 +31,7 @@ from tests.support.draining import drain
 from tests.support.html import get_form_data, select_one
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt, retry
 from tests.support.runs import item_counts, start_run
+from tests.support.scheduling import scan
 from tests.support.urls import get_url
 
 HOUR = timedelta(hours=1)
@@ -286,3 +288,42 @@ def test_run_counts_scheduled_tasks_and_can_send_them_now(worker, operator, clie
     dispatch_runs(AMPLE_SECONDS)
 
     assert (len(worker.claim()), RecoveryItem.objects.filter(delayed_until=None).count()) == (2, 2)
+
+
+@pytest.mark.parametrize(("hours", "sent"), [(-1, 2), (1, 2), (9, 1)])
+def test_probe_that_waits_for_its_eta_gives_way_to_a_letter_that_is_due_sooner(worker, hours, sent):
+    RecoveryPolicy.objects.create(source="billing", cause="imported", max_recoveries=3, waits_for_canary=True)
+    for delay in (5, hours):
+        fail_task(worker, (timezone.now() + delay * HOUR).isoformat())
+        rollup.roll_up()
+        DeadLetter.objects.filter(recovery_status=OPEN).update(next_recovery_at=timezone.now() - HOUR)
+        scan()
+        waiting.pass_time(HOUR / 60)
+        dispatch_runs(AMPLE_SECONDS)
+
+    assert item_counts(RecoveryRun.objects.get().pk)["sent"] == sent
+
+
+def test_run_that_stops_by_itself_withdraws_the_tasks_that_wait_for_their_eta(worker, start):
+    run = start(fail_task(worker), fail_task(worker), fail_task(worker, ETA), canary=0, stop_failures=1)
+    (recovery,) = worker.claim(limit=1)
+
+    worker.send(acknowledgement(recovery), failure(id=recovery["id"], token=recovery["token"]))
+    dispatch_runs(AMPLE_SECONDS)
+
+    assert item_counts(run.pk) == {"failed_again": 1, "sent": 1, "skipped": 1}
+    assert OperatorAction.objects.get(action="run_stop").after == {"withdrawn": 1, "too_late": 0}
+
+
+def test_eta_ends_once_the_task_has_run_before_it(worker, operator):
+    letter = fail_task(worker, ETA)
+    recover(dead_letter_id=letter.pk, user=operator, ignore_eta=True)
+    change_letter(dead_letter_id=letter.pk, user=operator, action="hold")
+    assert get_eta(letter) == DUE_AT
+    recover(dead_letter_id=letter.pk, user=operator, ignore_eta=True)
+    (recovery,) = worker.claim()
+    worker.send(acknowledgement(recovery), failure(id=recovery["id"], token=recovery["token"]))
+
+    recover(dead_letter_id=letter.pk, user=operator)
+
+    assert len(worker.claim()) == 1

@@ -487,3 +487,12 @@ def test_option_for_tasks_is_refused_for_other_messages(operator, option, value)
 
     with pytest.raises(ValidationError, match=option):
         start_run(operator, LETTERS, Plan(**{option: value}))
+
+
+def test_id_and_time_of_a_message_do_not_make_it_another_call(worker, operator):
+    for time, (task_id, message_id) in enumerate([("a", "a"), ("b", "b"), ("c", "order-7")]):
+        worker.fail(id=task_id, type="sync", body="[1]", properties={"message_id": message_id, "timestamp": time})
+
+    start_run(operator, LETTERS, NEWEST)
+
+    assert {each["id"] for each in publish(worker)} == {"b", "c"}

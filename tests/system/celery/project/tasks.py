@@ -323,6 +323,12 @@ def log_after_release():
         logging.getLogger("shop").exception("The charge failed.")
 
 
+def warn_after_release():
+    wait_for_release()
+    logging.getLogger("shop").warning("The order is locked.")
+
+
+task(warn_after_release, acks_late=True)
 task(fail_first_delivery, acks_late=True, acks_on_failure_or_timeout=False, acks_on_failure=False)
 task(log_after_release, acks_late=True)
 
