@@ -246,7 +246,7 @@ def _find_risks(
         "paused": _load(risks.find_paused, type_counts, now),
         "rerouted": _load(risks.find_rerouted, run_id),
         "moved": _load(risks.find_moved, run_id, type_counts),
-        "old_client": _load(risks.find_old_clients, run_id, type_counts),
+        "old_client": _load(risks.find_old_clients, type_counts),
         "unreachable": _load(risks.find_unreachable, type_counts),
         "unclaimed": _load(risks.find_unclaimed, type_counts),
     }

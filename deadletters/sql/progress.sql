@@ -38,7 +38,9 @@ END $$;
 -- saves a call for most letters.
 CREATE FUNCTION deadletters_get_eta(p_letter uuid, p_metadata jsonb, p_origin jsonb, p_envelope jsonb, p_now timestamptz)
 RETURNS timestamptz LANGUAGE sql STABLE AS $$
-    SELECT CASE WHEN p_origin ->> 'message_format' = 'celery' AND p_metadata #> '{headers, eta}' IS DISTINCT FROM 'null'
+    SELECT CASE WHEN p_origin ->> 'message_format' = 'celery' AND p_metadata @? '$ ? (
+                     @.headers.eta != null || !exists(@.headers.eta) && (
+                     !exists(@.headers.task) || exists(@.properties.deadletters.eta)))'
                 THEN deadletters_read_eta(p_letter, p_metadata, p_envelope, p_now) END
 $$;
 

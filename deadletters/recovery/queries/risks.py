@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from deadletters.client.messaging.messages import CELERY_FORMAT, EXPECTED_KEY, MOVES_CHECK, UNKNOWN_TASK
+from deadletters.client.messaging.messages import EXPECTED_KEY, MOVES_CHECK, UNKNOWN_TASK
 from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery.task_messages import MAX_LINKED_TASKS
 from deadletters.connectors.celery.task_queues import FAILED_ROUTE_SQL, load_routes
@@ -220,17 +220,15 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
     return Affected(count=sum(count for _, count in rows), names=[queue for queue, _ in rows[:MAX_NAMES]])
 
 
-def find_old_clients(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
+def find_old_clients(type_counts: Sequence[TypeCount]) -> Affected:
     """Find the Celery tasks of sources with a live worker that may move an argument without asking."""
     workers = SourceWorker.objects.live().filter(source__in={row.source for row in type_counts})
     old = set(workers.exclude(checks__contains=[MOVES_CHECK]).values_list("source", flat=True))
-    sql = f"""
-        SELECT concat(l.source_table, ': ', left({DESTINATION_SQL}, 500)) AS name, count(*)
-          FROM items JOIN wh_dead_letters l USING (dead_letter_id)
-         WHERE l.source_table = ANY (%(sources)s) AND l.origin ->> 'message_format' = %(format)s GROUP BY 1
-    """  # noqa: S608 - built from constants
-    rows = query_items(sql, run_id, sources=list(old), format=CELERY_FORMAT) if old else ()
-    return _summarize({_Lane(OUTBOX, row.name): row.count for row in rows})
+    counts: Counter[_Lane] = Counter()
+    for row in type_counts:
+        if row.source in old and row.celery_tasks:
+            counts[_Lane(OUTBOX, f"{row.source}: {row.target}")] += row.celery_tasks
+    return _summarize(counts)
 
 
 def find_paused(type_counts: Sequence[TypeCount], now: datetime) -> Affected:

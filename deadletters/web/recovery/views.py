@@ -318,8 +318,8 @@ def _get_context(request: HttpRequest, run: RecoveryRun, status: dict[str, Any],
     if (run.stop_reason or run.has_ended) and (progress.in_flight or progress.counts.get(ItemState.TIMED_OUT)):
         context["has_queued_messages"] = runs.has_queued_messages(run)
     if progress.counts.get(ItemState.RECOVERED):
-        filters = LetterFilter(status="recovered", logged_warning_in=str(run.pk))
-        context |= {"logged_warnings": count_letters(filters, now=now), "logged_warnings_query": filters.query()}
+        warned = LetterFilter(status="recovered", logged_warning_in=str(run.pk))
+        context |= {"logged_warnings": count_letters(warned, now=now), "logged_warnings_query": warned.query()}
     if progress.failed:
         context["errors"] = runs.count_errors(run.pk)
     if run.state != RunState.RUNNING or progress.total <= MAX_LIVE_REASONS:
