@@ -29,7 +29,7 @@ _HOLDS_AFTER_RESTORE: dict[str | None, Decision] = {
     Decision.REFUSED: Decision.REFUSED,
     Decision.NEEDS_BUILD: Decision.REFUSED,
 }
-"""The holds that `restored` must not replace, because releasing it would end them. Only a person ends the values."""
+"""The holds that must outlast the release of `restored`, each with a replacement that only a person can end."""
 
 
 class RecoverResult(StrEnum):

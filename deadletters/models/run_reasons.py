@@ -54,7 +54,7 @@ class ItemReason(models.TextChoices):
     KEPT_FAILING = "kept_failing", _("set aside, because it kept failing while other letters were recovered")
     RECOVERING = "recovering", _("already being recovered by %(user)s")
     RECOVERED = "recovered", _("already recovered by %(user)s")
-    RECOVERED_EARLIER = "recovered_earlier", _("an earlier recovery returned without an error")
+    RECOVERED_EARLIER = "recovered_earlier", _("an earlier delivery returned without an error")
     REDELIVERED = "redelivered", _("already redelivered")
     GIVEN_UP = "given_up", _("given up")
     CHANGED = "changed", _("changed after it was selected")

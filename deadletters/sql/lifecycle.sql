@@ -32,8 +32,8 @@ CREATE FUNCTION deadletters_merge_holds(p_status integer, p_old text, p_new text
                 ELSE coalesce(p_new, p_old) END
 $$;
 
--- Returns a hold_reason if it outlasts a new failure, and being given up and reopened. The other two need not: the policy
--- decides anew whether a letter is exhausted, and the warning in_flight covers a recovery without an outcome.
+-- Returns a hold_reason if the letter keeps it after a new failure or Give up. The policy decides again whether a letter
+-- is exhausted, and the warning in_flight takes the place of no_outcome.
 CREATE FUNCTION deadletters_get_lasting_hold(p_hold_reason text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE WHEN p_hold_reason NOT IN ('exhausted', 'no_outcome') THEN p_hold_reason END
 $$;
@@ -95,7 +95,10 @@ BEGIN
     END IF;
     NEW.hold_reason := CASE
         WHEN NEW.recovery_status IN ({{RecoveryStatus.HELD}}, {{RecoveryStatus.RECOVERING}}) THEN NEW.hold_reason
-        WHEN NEW.recovery_status = {{RecoveryStatus.PERMANENTLY_FAILED}} THEN deadletters_get_lasting_hold(NEW.hold_reason) END;
+        WHEN NEW.recovery_status <> {{RecoveryStatus.PERMANENTLY_FAILED}} THEN NULL
+        -- Only an imported letter gets the warning in_flight.
+        WHEN NEW.origin IS NULL AND NEW.hold_reason = 'no_outcome' THEN NEW.hold_reason
+        ELSE deadletters_get_lasting_hold(NEW.hold_reason) END;
     RETURN NEW;
 END $$;
 CREATE TRIGGER deadletters_enter_status BEFORE UPDATE OF recovery_status ON wh_dead_letters FOR EACH ROW

@@ -139,7 +139,10 @@ BEGIN
            AND v_token.id = (SELECT t.id FROM deadletters_get_latest_token(v_token.dead_letter_id) t);
         IF NOT FOUND THEN
             -- A later recovery was started because this one seemed to be lost.
-            PERFORM deadletters_withdraw_unsent(ARRAY[v_token.dead_letter_id], p_now);
+            PERFORM deadletters_withdraw_cancelled(deadletters_apply_event(ARRAY(
+                SELECT l.dead_letter_id FROM wh_dead_letters l
+                 WHERE l.dead_letter_id = v_token.dead_letter_id
+                   AND NOT deadletters_predates_reopening(v_token.issued_at, l.reopened_at)), 'cancel', p_now), p_now);
             PERFORM deadletters_apply_policies(ARRAY[v_token.dead_letter_id], p_now);  -- It may have gained a warning.
             CONTINUE;
         END IF;

@@ -55,7 +55,7 @@ def compute_generic_digest(
 ) -> str | None:
     """Return the digest of a call in a format other than Celery's, without its tracing headers, ID and time.
 
-    An empty message has none, because its ID may be what names the work. So may a header that repeats the ID.
+    The ID may be what names the work. So an empty message has no digest, and a header that repeats the ID counts.
     """
     if body in (b"", b"{}", b"[]", b"null"):
         return None

@@ -21,7 +21,7 @@ from deadletters.connectors.importing.successes import SuccessTimes, find_succes
 from deadletters.models import TaskDelivery
 
 LOGGED_PROBLEM = "LOGGED_PROBLEM"
-"""The state of a delivery that logged an error and returned. It does not settle a death."""
+"""The state of a delivery that logged a warning or an error, and returned. It does not settle a death."""
 
 
 def get_key(source: str, record_id: str | None) -> UUID:

@@ -27,9 +27,19 @@ from deadletters.connectors.importing.deaths import LOGGED_PROBLEM
 from deadletters.connectors.importing.matching import get_fallback_id
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
+from deadletters.core import wakeups
 from deadletters.core.transitions import apply_event, cancel_recoveries
 from deadletters.lifecycle import RECOVERING, Event
-from deadletters.models import DeadLetter, RecoveryOutcome, RecoveryToken, RemoteSource, TaskDelivery
+from deadletters.models import (
+    DeadLetter,
+    ItemState,
+    RecoveryItem,
+    RecoveryOutcome,
+    RecoveryToken,
+    RemoteSource,
+    TaskDelivery,
+)
+from deadletters.models.run_reasons import ItemReason
 from deadletters.policies.decisions import apply_policies
 from queues.store.controls import database_now
 
@@ -43,7 +53,7 @@ _EVENTS = {"SUCCESS": Event.SUCCEED, "RETRY": Event.REDELIVER, "REVOKED": Event.
 """By the state in which a delivery has ended. After a FAILURE, the letter stays open for the real error."""
 _COLUMNS = (
     "source_table", "source_id", "original_id", "origin", "warnings", "recovery_status", "source_reason", "row_version",
-    "edited_version", "dead_lettered_at", "last_failed_at", "dequeued_at", "reopened_at",
+    "edited_version", "dead_lettered_at", "last_failed_at", "dequeued_at", "reopened_at", "decided_at",
 )  # fmt: skip
 
 
@@ -83,7 +93,9 @@ class _Evidence:
         states = self.list_death_states()
         if not states or not all(states):
             return ""
-        if letter.reopened_at and (self.deaths[0].started_at or failed_at) < letter.reopened_at:
+        # Only the reopening of finished work sets `reopened_at`.
+        reopened_at = letter.reopened_at if states[0] == "SUCCESS" else letter.decided_at or letter.reopened_at
+        if reopened_at and (self.deaths[0].started_at or failed_at) < reopened_at:
             return ""
         recovered = letter.occurrences.filter(outcome=RecoveryOutcome.RECOVERED).aggregate(
             last=Max("number", default=0)
@@ -136,14 +148,14 @@ def settle(letter_ids: Collection[UUID]) -> None:
     letters = DeadLetter.objects.filter(pk__in=letter_ids, origin__isnull=False).unrecovered()
     if not letter_ids or not (locked := list(letters.locked().only(*_COLUMNS))):
         return
-    now, changed, overtaken = database_now(), [], []
+    now, changed, obsolete_ids = database_now(), [], []
     ended: defaultdict[str, list[UUID]] = defaultdict(list)
     for evidence in _gather(locked):
         letter, warnings = evidence.letter, evidence.list_warnings(now) or None
         state = evidence.find_final_state()
         is_newly_done = _has_done_before(warnings) and not _has_done_before(letter.warnings)
         if letter.recovery_status == RECOVERING and (is_newly_done or state in _EVENTS):
-            overtaken.append(letter.pk)
+            obsolete_ids.append(letter.pk)
         if warnings != letter.warnings:
             letter.warnings, letter.row_version = warnings, letter.row_version + 1
             changed.append(letter)
@@ -152,14 +164,17 @@ def settle(letter_ids: Collection[UUID]) -> None:
     if changed:
         save_warnings(changed)
         apply_policies([letter.pk for letter in changed])
-    # Whoever started these recoveries did not know this. One that may have left is awaited, until it reports.
-    too_late = cancel_recoveries(DeadLetter.objects.filter(pk__in=overtaken)).too_late
+    # These recoveries were started without this evidence. If one may have been sent, wait for its first report.
+    awaited_ids = cancel_recoveries(DeadLetter.objects.filter(pk__in=obsolete_ids)).too_late
     retrying = RecoveryToken.objects.filter(
-        dead_letter__in=too_late, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
+        dead_letter__in=awaited_ids, cycle=F("dead_letter__cycle"), dead_letter__redelivered_at__isnull=False
     ).exclude(retry_error=None)
-    too_late -= set(retrying.values_list("dead_letter", flat=True))
+    awaited_ids -= set(retrying.values_list("dead_letter", flat=True))
     for state, ended_ids in ended.items():
-        for letter_id in apply_event(set(ended_ids) - too_late, _EVENTS[state]):
+        closed_ids = apply_event(set(ended_ids) - awaited_ids, _EVENTS[state])
+        if state == "SUCCESS":
+            _skip_sent_items(set(closed_ids).intersection(obsolete_ids), now)
+        for letter_id in closed_ids:
             log.record(
                 actor=log.Actor(name="worker"), action="task_ended", dead_letter_id=letter_id, after={"state": state}
             )
@@ -176,6 +191,12 @@ def save_warnings(letters: Collection[DeadLetter]) -> None:
     DeadLetter.objects.bulk_update(letters, ["warnings", "row_version"])
     # Depending on the version of Django, `bulk_update` writes None as JSON's null.
     DeadLetter.objects.filter(pk__in=[letter.pk for letter in letters if not letter.warnings]).update(warnings=None)
+
+
+def _skip_sent_items(letter_ids: Collection[UUID], now: datetime) -> None:
+    items = RecoveryItem.objects.filter(dead_letter_id__in=letter_ids, state=ItemState.SENT)
+    if items.update(state=ItemState.SKIPPED, reason=ItemReason.RECOVERED_EARLIER, ended_at=now, delayed_until=None):
+        wakeups.wake_dispatcher()
 
 
 def _gather(letters: list[DeadLetter]) -> list[_Evidence]:

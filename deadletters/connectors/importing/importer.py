@@ -199,8 +199,8 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     save_successes(connector.name, successes)
     messages, letter_ids = deaths.update_deliveries(connector.name, batch)
     letter_ids += find_succeeded_letters(connector, successes)
-    recovered_ids = []
-    if batch.refusals or batch.retries or (receipts and (batch.messages or letter_ids)):
+    reported_ids = []
+    if batch.refusals or batch.retries or sum(map(bool, (receipts, batch.messages, letter_ids))) > 1:
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
         tokens = find_tokens(
             [
@@ -211,14 +211,14 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
             ],
             connector,
         )
-        recovered_ids = [each.dead_letter_id for each in tokens.values()]
-        list(DeadLetter.objects.filter(pk__in=[*recovered_ids, *letter_ids]).locked().values("pk"))
+        reported_ids = [each.dead_letter_id for each in tokens.values()]
+        list(DeadLetter.objects.filter(pk__in=[*reported_ids, *letter_ids]).locked().values("pk"))
     stored = store_or_salvage(connector, messages)
     store_receipts(connector, receipts)
     store_refusals(connector, batch.refusals)
     store_retries(connector, batch.retries)
     evidence.settle(letter_ids)
-    evidence.settle_awaited(recovered_ids)
+    evidence.settle_awaited(reported_ids)
     return Counter(message.outcome for message in stored)
 
 

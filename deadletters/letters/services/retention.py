@@ -67,7 +67,7 @@ _IS_GROUP_HELD = RawSQL(
     [],
     output_field=BooleanField(),
 )
-# That hold only awaits the next recovery. A hold that follows a release is a decision of its own.
+# “Reopen and hold” sets a hold that lasts only until the next recovery, unlike one that a person sets later.
 _IS_HELD_BY_REOPENING = Q(
     Q(decided_at=None) | Q(decided_at__lt=F("reopened_at")), reopened_at__isnull=False, held_by_group=None
 )

@@ -102,6 +102,7 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
             or not DeadLetter.objects.only("pk").get(pk=letter_id).needs_acknowledgement()
         ):
             edit_from_file(context, letter_id, context.options.edited_file, draft.row_version)
+    occurrence = DeadLetter.objects.filter(pk=letter_id).values_list("occurrence_count", flat=True).first() or 0
     recovery = recover(
         dead_letter_id=letter_id,
         user=context.user,
@@ -119,7 +120,7 @@ def _recover_letter(context: Context, letter_id: UUID) -> int:
         if not context.options.ignore_eta and (eta := get_eta(letter)):
             context.write_message(f"The task is sent at its ETA, {eta.isoformat()}. Pass --ignore-eta to send it now.")
     if recovery.is_sent and context.options.wait:
-        return wait_for_letter(context, letter_id)
+        return wait_for_letter(context, letter_id, occurrence)
 
     outcome, actor = str(recovery.result), recovery.by or None
     timestamp = recovery.at.isoformat() if recovery.at else None

@@ -10,7 +10,7 @@ from django.db import transaction
 from deadletters.letters.queries.detail import get_letter
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context
 from deadletters.management.subcommands.runs import describe_progress, write_run
-from deadletters.models import RecoveryOutcome, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, RecoveryOutcome, RecoveryRun, RecoveryStatus, RunState
 from deadletters.recovery.dispatcher import dispatch_run
 from deadletters.recovery.queries import runs
 from deadletters.recovery.waits import get_wait
@@ -55,14 +55,14 @@ def wait_for_run(context: Context, run_id: UUID) -> int:
     return SUCCESS if settled == sum(totals.values()) > 0 else FAILURE
 
 
-def wait_for_letter(context: Context, letter_id: UUID) -> int:
-    """Wait for the result of one recovery and print it. Succeeds if the handler succeeded."""
+def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
+    """Wait for the recovery of an occurrence and print its result. Succeeds if the handler succeeded."""
     outcome = "timed_out"
     for _ in _poll(context, context.options.timeout):
         letter = get_letter(letter_id)
         status = letter.recovery_status
         if status != RecoveryStatus.RECOVERING:
-            outcome = _OUTCOMES.get(status, "failed")
+            outcome = _OUTCOMES.get(status) or _explain_return(letter, occurrence)
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"
@@ -75,6 +75,15 @@ def wait_for_letter(context: Context, letter_id: UUID) -> int:
         line += f": {reason}"
     context.write_result(result, line)
     return SUCCESS if outcome == "recovered" else FAILURE
+
+
+def _explain_return(letter: DeadLetter, occurrence: int) -> str:
+    if letter.occurrence_count > occurrence or letter.refusal:
+        return "failed"
+    outcomes = letter.occurrences.filter(number=occurrence).values_list("outcome", flat=True)
+    # Withdrawing a recovery that was never attempted leaves no outcome.
+    outcome = outcomes.first() or RecoveryOutcome.WITHDRAWN
+    return str(outcome) if outcome in (RecoveryOutcome.WITHDRAWN, RecoveryOutcome.TIMED_OUT) else "failed"
 
 
 def _poll(context: Context, timeout_seconds: float | None) -> Iterator[None]:

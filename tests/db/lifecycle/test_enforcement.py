@@ -124,7 +124,7 @@ def test_plain_sql_that_opens_a_letter_ends_its_hold(held):
 
 
 def test_giving_up_and_reopening_does_not_end_a_hold_that_nothing_else_covers(held, operator):
-    expected = (OPEN, None) if held.hold_reason in ("exhausted", "no_outcome") else (HELD, held.hold_reason)
+    expected = (OPEN, None) if held.hold_reason == "exhausted" else (HELD, held.hold_reason)
 
     for action in ("give_up", "reopen"):
         services.change_letter(dead_letter_id=held.pk, user=operator, action=action)

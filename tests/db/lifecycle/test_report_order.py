@@ -9,13 +9,18 @@ from django.db import transaction
 from django.utils import timezone
 
 from deadletters.common.digests import compute_message_digest
+from deadletters.filters.selection import Letters
 from deadletters.letters import services
 from deadletters.lifecycle import OPEN, RECOVERED
 from deadletters.models import RecoveryPolicy
 from deadletters.policies.decisions import decide
 from deadletters.recovery import timeouts
+from deadletters.recovery.dispatcher import dispatch_runs
+from deadletters.recovery.plan import Plan
 from queues.db import fetch_value
+from tests.support.budgets import AMPLE_SECONDS
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, pass_time, receipt
+from tests.support.runs import item_counts, start_run
 from tests.support.scheduling import refreshed
 
 DIGEST = compute_message_digest("billing.charge", "default", b"{}")
@@ -113,13 +118,17 @@ def test_success_that_closes_nothing_still_withdraws_a_queued_recovery(worker, l
 
 
 @pytest.mark.parametrize("name", ["retry", "receipt"])
-def test_news_of_a_lost_recovery_withdraws_its_replacement(worker, letter, operator, name):
+@pytest.mark.parametrize("is_claimed", [False, True])
+def test_news_of_a_lost_recovery_withdraws_its_replacement(worker, letter, operator, name, is_claimed):
     (recovery,) = worker.claim()
     report = build_report(name, recovery)
     worker.send(acknowledgement(recovery), build_report("failure of a copy", recovery))
     assert services.recover(dead_letter_id=letter.pk, user=operator, acknowledge_warnings=True).is_sent
+    claimed = worker.claim() if is_claimed else []
 
     worker.send(report)
+    for replacement in claimed:
+        worker.send(acknowledgement(replacement, "released"))
 
     assert (worker.claim(), refreshed(letter).recovery_status) == ([], OPEN)
 
@@ -129,3 +138,14 @@ def test_success_from_the_future_does_not_close_a_later_failure(worker):
     worker.send({"record_id": "1", "kind": "success", "id": "task-1", "digest": DIGEST, "succeeded_at": future})
 
     assert worker.fail(failed_at=timezone.now().isoformat()).recovery_status == OPEN
+
+
+def test_run_stops_waiting_for_a_retry_when_another_delivery_has_succeeded(worker, operator):
+    run_id = start_run(operator, Letters(ids=[worker.fail().pk]), Plan())
+    dispatch_runs(AMPLE_SECONDS)
+    (recovery,) = worker.claim()
+
+    for name in ("published", "retry", "success"):
+        worker.send(build_report(name, recovery))
+
+    assert item_counts(run_id) == {"skipped": 1}

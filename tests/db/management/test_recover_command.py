@@ -11,6 +11,7 @@ from django.db import transaction
 
 from deadletters.filters.selection import Letters
 from deadletters.groups.refingerprint import update_groups
+from deadletters.management.subcommands import wait
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
@@ -337,3 +338,12 @@ def test_documented_command_waits_for_the_error_to_clear(fail_messages):
 
     waiting = RecoveryRun.objects.get()
     assert (waiting.is_waiting_for_canary, waiting.probe_count) == (True, 1)
+
+
+def test_wait_does_not_call_a_withdrawn_recovery_failed(fail_messages, monkeypatch):
+    (letter,) = fail_messages(1)
+    monkeypatch.setattr(wait.time, "sleep", lambda _seconds: run("hold", str(letter.pk)))
+
+    result = run("recover", str(letter.pk), "--wait", "--json")
+
+    assert (result.code, parse_json_lines(result)[0]["outcome"]) == (1, "withdrawn")

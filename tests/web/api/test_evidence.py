@@ -210,3 +210,14 @@ def test_sentences_of_an_old_process_survive_a_failure_and_still_block_once_conv
         ("may_not_return", "person"),
         ("other", "person"),
     ]
+
+
+@pytest.mark.parametrize("state", ["REVOKED", "IGNORED", "RETRY"])
+def test_ending_does_not_close_a_letter_again_that_a_person_has_reopened(worker, operator, state):
+    send(worker, death(1), {"record_id": "end", "kind": "ended", "running_id": "death", "state": state})
+    services.change_letter(dead_letter_id=DeadLetter.objects.get().pk, user=operator, action="reopen")
+    recover(operator)
+
+    worker.send(acknowledgement(worker.claim()[0], "released"))
+
+    assert get_state()[0] == RECOVERING

@@ -9,8 +9,10 @@ from deadletters.client.messaging.messages import BY_NAME_HEADER, PARAMETERS_HEA
 from deadletters.common import typed_json
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.filters.selection import Letters
+from deadletters.groups.refingerprint import update_groups
+from deadletters.letters.descriptions import described
 from deadletters.letters.services import recover
-from deadletters.models import DeadLetter, OperatorAction, RecoveryRun
+from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryRun
 from deadletters.recovery import services
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -215,3 +217,14 @@ def test_choice_that_cannot_apply_is_refused(worker, operator, fields, options):
 
     with pytest.raises(ValidationError, match="by_name"):
         services.start(user=operator, run_id=run_id, plan=Plan(by_name=True, **options))
+
+
+def test_later_parameter_name_also_masks_the_group(worker, operator, django_capture_on_commit_callbacks):
+    worker.fail(**TASK, body='[[7, "plumtree"], {}, {}]', error="ValueError: plumtree is wrong")
+    update_groups()
+    assert "plumtree" in described(FailureGroup.objects.get()).sample_line
+
+    with django_capture_on_commit_callbacks(execute=True):
+        refuse(worker, operator, parameters="user, password, news")
+
+    assert "plumtree" not in described(FailureGroup.objects.get()).sample_line
