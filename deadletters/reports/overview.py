@@ -11,8 +11,7 @@ from typing import Any
 
 from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 
-from deadletters.connectors.celery.workers import has_workers, summarize_workers
-from deadletters.connectors.registry import load_all_connectors
+from deadletters.connectors.celery.workers import summarize_workers
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, group_rows, holds, listing, lookup, sources, trends
 from deadletters.groups.queries.mutes import IsFullyMuted
@@ -95,7 +94,8 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     # Skipped and withdrawn recoveries did not finish, and nobody knows whether redelivered ones succeeded.
     no_results = (RecoveryOutcome.SKIPPED, RecoveryOutcome.WITHDRAWN, RecoveryOutcome.REDELIVERED)
     without_result = sum(outcomes[outcome] for outcome in no_results)
-    own = summarize_workers()[source] if source and has_workers(load_all_connectors().get(source)) else None
+    rows = get_sources(now, only=source)
+    own = rows[0].summary if source and rows else None
     if own:
         workers: dict[str, Any] = {"alive": own.live, "newest": own.last_seen_at}
     else:
@@ -114,7 +114,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
         workers=workers["alive"],
         last_heartbeat_at=workers["newest"],
         has_own_workers=own is not None,
-        sources_with_problems=sum(row.has_problem for row in get_sources(now, only=source)),
+        sources_with_problems=sum(row.has_problem for row in rows),
     )
 
 

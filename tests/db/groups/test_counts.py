@@ -113,7 +113,7 @@ def test_counts_are_exact_before_and_after_roll_up():
         "UPDATE wh_dead_letters SET recovery_status = 2",
         "UPDATE wh_dead_letters SET operator_disposition = 2",
         "UPDATE wh_dead_letters SET error_fingerprint = 'abcd', error_fingerprint_version = 2",
-        "UPDATE wh_dead_letters SET source_table = 'broker', recovery_status = 4",
+        "UPDATE wh_dead_letters SET source_table = 'broker', recovery_status = 4 WHERE recovery_status < 3",
         "UPDATE wh_dead_letters SET owner = 'ann'",
         "DELETE FROM deadletters_subjects",
         "DELETE FROM deadletters_occurrences; DELETE FROM deadletters_subjects; DELETE FROM wh_dead_letters",
