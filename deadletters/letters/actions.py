@@ -93,7 +93,7 @@ class Action:
 
     @property
     def cancels_recovery(self) -> bool:
-        return cancels_recovery(self.values)
+        return RECOVERING in self.statuses and cancels_recovery(self.values)
 
     def applies_to(self, letter: DeadLetter) -> bool:
         """Return True if the action is allowed, and the letter does not already have its `values`."""
