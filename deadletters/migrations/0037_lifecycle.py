@@ -1,5 +1,7 @@
 from django.db import migrations, models
 
+from queues.sql import RunPostgreSQL
+
 
 class Migration(migrations.Migration):
     dependencies = [
@@ -177,5 +179,8 @@ class Migration(migrations.Migration):
                 fields=["item_id"],
                 name="deadletters_tokens_logged",
             ),
+        ),
+        RunPostgreSQL(
+            RunPostgreSQL.noop, reverse_sql="DROP TRIGGER IF EXISTS deadletters_enter_status ON wh_dead_letters"
         ),
     ]
