@@ -57,7 +57,7 @@ FILES = [
 
 
 def _render_values(values: Iterable[object]) -> str:
-    return ", ".join(Literal(value.value if isinstance(value, Enum) else value).as_string() for value in values)
+    return ", ".join(Literal(value.value if isinstance(value, Enum) else value).as_string(None) for value in values)
 
 
 def _render_rows(rows: Iterable[Iterable[object]]) -> str:
