@@ -149,3 +149,16 @@ def test_run_stops_waiting_for_a_retry_when_another_delivery_has_succeeded(worke
         worker.send(build_report(name, recovery))
 
     assert item_counts(run_id) == {"skipped": 1}
+
+
+def test_late_retry_does_not_withdraw_the_recovery_of_a_reopened_letter(worker, letter, operator):
+    (recovery,) = worker.claim()
+    late = build_report("retry", recovery)
+    for name in ("published", "retry", "success"):
+        worker.send(build_report(name, recovery))
+    services.change_letter(dead_letter_id=letter.pk, user=operator, action="reopen_recovered", reason="Not done")
+    assert services.recover(dead_letter_id=letter.pk, user=operator, acknowledge_warnings=True).is_sent
+
+    worker.send(late | {"due_at": (timezone.now() + timedelta(hours=3)).isoformat()})
+
+    assert len(worker.claim()) == 1

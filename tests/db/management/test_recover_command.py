@@ -11,7 +11,6 @@ from django.db import transaction
 
 from deadletters.filters.selection import Letters
 from deadletters.groups.refingerprint import update_groups
-from deadletters.management.subcommands import wait
 from deadletters.management.subcommands.base import SystemUser
 from deadletters.models import DeadLetter, FailureGroup, OperatorAction, RecoveryItem, RecoveryRun, RecoveryStatus
 from deadletters.recovery import services
@@ -340,9 +339,10 @@ def test_documented_command_waits_for_the_error_to_clear(fail_messages):
     assert (waiting.is_waiting_for_canary, waiting.probe_count) == (True, 1)
 
 
-def test_wait_does_not_call_a_withdrawn_recovery_failed(fail_messages, monkeypatch):
+@pytest.mark.parametrize("decision", ["hold", "give-up"])
+def test_wait_does_not_call_a_withdrawn_recovery_failed(fail_messages, monkeypatch, decision):
     (letter,) = fail_messages(1)
-    monkeypatch.setattr(wait.time, "sleep", lambda _seconds: run("hold", str(letter.pk)))
+    monkeypatch.setattr(time, "sleep", lambda _seconds: run(decision, str(letter.pk)))
 
     result = run("recover", str(letter.pk), "--wait", "--json")
 

@@ -13,7 +13,7 @@ from deadletters.common.digests import compute_message_digest
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.filters.selection import Letters
 from deadletters.letters import services
-from deadletters.lifecycle import OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
+from deadletters.lifecycle import HELD, OPEN, OUTCOME_TIMEOUT, RECOVERED, RECOVERING
 from deadletters.models import DeadLetter, RecoveryPolicy, RecoveryRun
 from deadletters.recovery import services as run_services
 from queues.db import fetch_all, fetch_value
@@ -221,3 +221,16 @@ def test_ending_does_not_close_a_letter_again_that_a_person_has_reopened(worker,
     worker.send(acknowledgement(worker.claim()[0], "released"))
 
     assert get_state()[0] == RECOVERING
+
+
+@pytest.mark.parametrize(("kind", "status"), [("retry", RECOVERING), ("refusal", HELD)])
+def test_report_about_a_reopened_letter_does_not_apply_its_old_ending(worker, operator, kind, status):
+    send(worker, death(1), {"record_id": "end", "kind": "ended", "running_id": "death", "state": "REVOKED"})
+    services.change_letter(dead_letter_id=DeadLetter.objects.get().pk, user=operator, action="reopen")
+    recover(operator)
+    (recovery,) = worker.claim()
+    details = {"due_at": at(60), "error": "OSError", "code": "unregistered_task", "text": "No such task."}
+
+    send(worker, acknowledgement(recovery), {"record_id": "1", "kind": kind, "token": recovery["token"], **details})
+
+    assert get_state()[0] == status
