@@ -67,7 +67,7 @@ SELECT l.dead_letter_id FROM wh_dead_letters l
 def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
     """Hold the letters whose recoveries were refused, with their errors unchanged. Invalid tokens are ignored."""
     tokens = find_tokens((refusal.token for refusal in refusals), connector)
-    rows, renamed_ids = [], []
+    rows, ids_with_new_names = [], []
     for refusal in refusals:
         if not (token := tokens.get(parse_token(refusal.token))):
             continue
@@ -81,14 +81,14 @@ def store_refusals(connector: Connector, refusals: Sequence[Refusal]) -> None:
         if refusal.code == SIGNATURE_CHANGED and refusal.parameters is not None:
             row["parameters"] = get_parameters({"parameters": mask_tokens(refusal.parameters)})
             row["fits_by_name"] = refusal.fits_by_name
-            renamed_ids.append(token.dead_letter_id)
+            ids_with_new_names.append(token.dead_letter_id)
         rows.append(row)
     if rows:
         fetch_value("SELECT deadletters_refuse(%s, true)", [json.dumps(rows)])
         wakeups.wake_dispatcher()
-    if renamed_ids:
+    if ids_with_new_names:
         # The new names can mask more of a group's sample. Locking a group after its letters could deadlock.
-        groups = FailureGroup.objects.filter(sample_letter_id__in=renamed_ids)
+        groups = FailureGroup.objects.filter(sample_letter_id__in=ids_with_new_names)
         transaction.on_commit(lambda: groups.update(rules_version=PENDING), robust=True)
 
 

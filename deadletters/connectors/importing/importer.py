@@ -200,7 +200,8 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     messages, letter_ids = deaths.update_deliveries(connector.name, batch)
     letter_ids += find_succeeded_letters(connector, successes)
     reported_ids = []
-    if batch.refusals or batch.retries or sum(map(bool, (receipts, batch.messages, letter_ids))) > 1:
+    is_mixed = sum(map(bool, (receipts, batch.messages, letter_ids))) > 1
+    if batch.refusals or batch.retries or is_mixed:
         # The outbox locks the same letters in id order, so locking them in two steps could deadlock.
         tokens = find_tokens(
             [

@@ -62,7 +62,7 @@ def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
         letter = get_letter(letter_id)
         status = letter.recovery_status
         if status != RecoveryStatus.RECOVERING:
-            outcome = _OUTCOMES.get(status) or _explain_return(letter, occurrence)
+            outcome = _OUTCOMES.get(status) or _get_unsuccessful_outcome(letter, occurrence)
             break
     result = {"dead_letter_id": str(letter_id), "outcome": outcome}
     line = f"{letter_id}  {outcome.replace('_', ' ')}"
@@ -77,7 +77,7 @@ def wait_for_letter(context: Context, letter_id: UUID, occurrence: int) -> int:
     return SUCCESS if outcome == "recovered" else FAILURE
 
 
-def _explain_return(letter: DeadLetter, occurrence: int) -> str:
+def _get_unsuccessful_outcome(letter: DeadLetter, occurrence: int) -> str:
     if letter.occurrence_count > occurrence or letter.refusal:
         return "failed"
     outcomes = letter.occurrences.filter(number=occurrence).values_list("outcome", flat=True)
