@@ -11,6 +11,19 @@ def convert_letters(_apps, schema_editor):
         legacy_holds.convert_all_letters(schema_editor.connection)
 
 
+def restore_warnings(_apps, schema_editor):
+    """Put the warnings where earlier versions read them. Their policies would otherwise send these letters."""
+    if schema_editor.connection.vendor == "postgresql":
+        schema_editor.execute(
+            """
+            UPDATE wh_dead_letters
+               SET warnings = NULL, origin = origin || jsonb_build_object(
+                   'warnings', coalesce(origin -> 'warnings', '[]') || jsonb_path_query_array(warnings, '$[*].text'))
+             WHERE warnings IS NOT NULL AND origin IS NOT NULL
+            """
+        )
+
+
 def add_hold_rules(apps: Any, schema_editor: Any) -> None:
     """Whoever is told that a run has stopped is now also told that letters are held."""
     if schema_editor.connection.vendor != "postgresql":
@@ -24,6 +37,6 @@ class Migration(migrations.Migration):
     dependencies = [("deadletters", "0037_lifecycle")]
 
     operations = [
-        migrations.RunPython(convert_letters, migrations.RunPython.noop),
+        migrations.RunPython(convert_letters, restore_warnings),
         migrations.RunPython(add_hold_rules, migrations.RunPython.noop),
     ]

@@ -17,6 +17,7 @@ from queues.core.sources import Queue
 from queues.sql import WORK_TABLES
 from tests.support.claims import claim_messages
 from tests.support.factories import create_letter
+from tests.support.protocol import RemoteWorker
 
 ROOT = Path(__file__).parents[2]
 SQL_FILES = sorted((*ROOT.glob("queues/sql/*.sql"), *ROOT.glob("deadletters/sql/*.sql")))
@@ -235,3 +236,17 @@ def test_delta_tables_force_vacuum_index_cleanup(table):
     assert ("vacuum_index_cleanup=on",) in fetch_all(
         f"SELECT unnest(reloptions) FROM pg_class WHERE relname = '{table}'"
     )
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.slow
+def test_warnings_survive_migrating_backwards_and_forwards():
+    letter = RemoteWorker().fail(warnings=["It may have charged."], warning_codes=["may_have_run"])
+    try:
+        call_command("migrate", "deadletters", "0036", verbosity=0)
+        letter.refresh_from_db(fields=["origin"])
+    finally:
+        call_command("migrate", verbosity=0)
+
+    assert letter.origin.get("warnings") == letter.get_warnings() == ["It may have charged."]
+    assert letter.needs_acknowledgement()
