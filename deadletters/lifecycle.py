@@ -24,6 +24,10 @@ MAX_RETRY_DELAY = timedelta(days=31)
 """How far one report of a retry can postpone that timeout."""
 MAX_HANDLER_RECOVERIES = 3
 """Automatic recoveries, per build, of a letter that had no handler. A worker may keep appearing and disappearing."""
+MAX_REPEATS = 10
+"""How often automation may send a letter that has a warning of the class Repeat, probes included."""
+FIRST_REPEAT_INTERVAL = timedelta(minutes=1)
+"""The least time between the first two of those sends. It then doubles, so that ten sends span over eight hours."""
 
 
 class Event(StrEnum):

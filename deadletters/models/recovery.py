@@ -41,6 +41,8 @@ class RecoveryPolicy(models.Model):
     )
     is_automatic = models.BooleanField(db_default=True)
     waits_for_canary = models.BooleanField(default=False, db_default=False)  # See `recovery.probes`.
+    # Declares that the task may run twice, even concurrently. Warnings of the class Repeat then allow automation.
+    is_safe_to_repeat = models.BooleanField(default=False, db_default=False)
     max_recoveries = models.PositiveIntegerField(db_default=0)
     cooldown_seconds = models.PositiveIntegerField(db_default=3600)
     exhausted_action = models.TextField(choices=ExhaustedAction, db_default=ExhaustedAction.HOLD)
@@ -59,6 +61,11 @@ class RecoveryPolicy(models.Model):
             # Otherwise one policy would opt in terminal errors, messages that crash workers and imported letters.
             models.CheckConstraint(
                 name="deadletters_recovery_policies_automatic_has_cause", condition=Q(is_automatic=False) | ~Q(cause="")
+            ),
+            models.CheckConstraint(
+                name="deadletters_recovery_policies_declares_one_task",
+                condition=Q(is_safe_to_repeat=False)
+                | Q(is_automatic=True) & ~Q(source="") & ~Q(message_type="") & ~Q(message_type__contains="*"),
             ),
             models.CheckConstraint(
                 name="deadletters_recovery_policies_action_valid",
