@@ -31,6 +31,7 @@ _SOURCE_REASON_LABELS = {
     "crash_loop": gettext_lazy("Worker crash loop"),
     "unregistered_task": gettext_lazy("Unregistered task"),
     "error_logged": gettext_lazy("Task logged an error"),
+    "exception_logged": gettext_lazy("Task logged an exception"),
     "failure_reported": gettext_lazy("Task reported a failure"),
     "recovery_logged_error": gettext_lazy("Recovery logged an error"),
     "task_ignored": gettext_lazy("Task ignored"),

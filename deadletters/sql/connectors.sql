@@ -105,7 +105,8 @@ BEGIN
      WHERE o.dead_letter_id = ANY (v_letters) AND o.recovery_item_id = ANY (v_items) AND o.recovery_ended_at = p_now;
     PERFORM deadletters_apply_event(ARRAY(
         SELECT l.dead_letter_id FROM wh_dead_letters l
-         WHERE l.dead_letter_id = ANY (v_letters) AND l.current_item_id = ANY (v_items) AND l.recovery_status + 0 = {{RecoveryStatus.HELD}}
+         WHERE l.dead_letter_id = ANY (v_letters) AND l.current_item_id = ANY (v_items)
+           AND l.recovery_status + 0 IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
     ), 'redeliver', p_now);
 END $$;
 
@@ -230,7 +231,7 @@ BEGIN
     PERFORM deadletters_record_failures(v_failures, p_now);
     PERFORM deadletters_accept_logged_errors(array_agg(m.item_id), p_now)
        FROM jsonb_to_recordset(p_messages) AS m(item_id uuid, source_reason text)
-      WHERE m.source_reason = 'recovery_logged_error' HAVING count(*) > 0;
+      WHERE m.source_reason IN ('recovery_logged_error', 'exception_logged') HAVING count(*) > 0;
     -- A receipt may have overtaken the report of an earlier failure.
     PERFORM deadletters_apply_event(array_agg(m.dead_letter_id), 'succeed', p_now)
        FROM jsonb_to_recordset(p_messages) AS m(dead_letter_id uuid, is_new boolean)

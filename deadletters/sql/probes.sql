@@ -110,7 +110,7 @@ BEGIN
                   AND NOT EXISTS (
                       SELECT FROM deadletters_get_warnings(l.dead_letter_id) w
                        WHERE (w.warning_class = 'notice' OR w.since < greatest(i.sent_at, v_run.snapshot_at)
-                              OR p_allows_caught AND l.source_reason IN ('error_logged', 'failure_reported')
+                              OR p_allows_caught AND l.source_reason IN ('error_logged', 'exception_logged', 'failure_reported')
                                  AND w.code IN ('may_have_run', 'workflow')) IS NOT TRUE OR w.warning_class = 'wait')
                   AND l.hold_reason IS DISTINCT FROM 'inspect'  -- It may have done its work.
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l

@@ -108,6 +108,8 @@ class Outcome:
     retry_error: str = field(default="", repr=False)
     logged_warning: str = ""
     """The first warning or error that a recovered or redelivered task logged before it returned."""
+    lacks_exception: bool = False
+    """The task's logged error would have made a letter if it had had an exception."""
 
     @classmethod
     def from_error(cls, error: BaseException, *warnings: LetterWarning) -> "Outcome":
@@ -139,7 +141,7 @@ class Attempt:
 
     Attributes:
         retries: The number of earlier attempts.
-        fails_on_logged_error: The task matches the option `fail_on_logged_error`.
+        logged_reason: The result of `Options.get_logged_reason`.
         excluded_errors: The names of the exception classes that make no letter.
         slot: The task's entry in the journal.
         follows_delivery: An earlier delivery of the task may have died.
@@ -153,7 +155,7 @@ class Attempt:
     task_id: str
     recovery: Recovery | None
     retries: int = 0
-    fails_on_logged_error: bool = False
+    logged_reason: SourceReason | None = None
     excluded_errors: frozenset[str] = frozenset()
     slot: journal.Slot | None = None
     follows_delivery: bool = False
@@ -166,7 +168,7 @@ class Attempt:
     def observe(self) -> Iterator[None]:
         self.earlier_error = sys.exception()
         previous = _current.set(self)
-        keeps_records = self.fails_on_logged_error or self.recovery is not None
+        keeps_records = self.logged_reason is not None or self.recovery is not None
         keeps_warning = self.follows_delivery or self.recovery is not None
         errors = CaughtErrors(keeps_records, self.earlier_error, self.excluded_errors, keeps_warning)
         previous_errors = current_errors.set(errors)
@@ -378,8 +380,12 @@ def _find_caught_outcome(attempt: Attempt, errors: CaughtErrors, state: str) -> 
         return Outcome(state, has_logged_error=has_logged_error)
     if errors.chosen.record is None:
         reason, warning = SourceReason.FAILURE_REPORTED, CAUGHT_WARNING
-    elif attempt.fails_on_logged_error:
+    elif attempt.logged_reason is SourceReason.ERROR_LOGGED:
         reason, warning = SourceReason.ERROR_LOGGED, CAUGHT_WARNING
+    elif attempt.logged_reason is SourceReason.EXCEPTION_LOGGED and errors.chosen.error is not None:
+        reason, warning = SourceReason.EXCEPTION_LOGGED, CAUGHT_WARNING
+    elif attempt.recovery is None:
+        return Outcome(state, has_logged_error=has_logged_error, lacks_exception=True)
     elif has_returned:
         reason, warning = SourceReason.RECOVERY_LOGGED_ERROR, RECOVERY_LOGGED_WARNING
     else:  # A recovery that raises Ignore reopens its letter anyway.

@@ -105,7 +105,7 @@ UNREADABLE_REFUSAL = (
     "The worker can no longer read the message. Restore its serializer in accept_content, or the library or class "
     "that it needs, until the letter is recovered. {}"
 )
-_CAUGHT_FAILURES = (SourceReason.ERROR_LOGGED, SourceReason.FAILURE_REPORTED)
+_CAUGHT_FAILURES = (SourceReason.ERROR_LOGGED, SourceReason.EXCEPTION_LOGGED, SourceReason.FAILURE_REPORTED)
 _MAX_CACHED_ROUTES = 1_000
 _TIME_LIMITS = {
     "time_limit": SourceReason.TIME_LIMIT_EXCEEDED,
@@ -243,14 +243,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
 
     def create_attempt(self) -> Attempt:
         slot = self.delivery.slot if self.delivery else None
-        fails_on_logged_error = self.type in self.consumer.opted_in_tasks
         excluded_errors = self.consumer.capture.get_excluded_errors(self.recovery)
         return Attempt(
             self.type,
             str(self.id),
             self.recovery,
             self.get_retries(),
-            fails_on_logged_error,
+            self.consumer.logged_reasons.get(self.type),
             excluded_errors,
             slot=slot,
             follows_delivery=self.follows_delivery,
@@ -483,6 +482,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
         counter = self.consumer.capture.counter
         if outcome.has_logged_error and outcome.reason not in _CAUGHT_FAILURES:
             counter.add(self.type, "logged_error")
+            if outcome.lacks_exception:
+                counter.add(self.type, "without_exception")
         elif outcome.state == states.SUCCESS:
             counter.add(self.type, "succeeded")
         elif outcome.state == states.FAILURE:
@@ -597,7 +598,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
     reporter: Reporter | None = None
     queues: Sequence[Any] = ()
     earlier_queues: Sequence[Any] = ()
-    opted_in_tasks: frozenset[str] = frozenset()
+    logged_reasons: dict[str, SourceReason | None]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self.queue_names: dict[tuple[Any, ...], list[str]] = {}
@@ -644,7 +645,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
 
     def update_strategies(self) -> None:
         CapturingRequest.consumers[self.app] = self
-        self.opted_in_tasks = frozenset(filter(self.capture.fails_on_logged_error, self.app.tasks))
+        self.logged_reasons = {name: self.capture.options.get_logged_reason(name) for name in self.app.tasks}
         for name, task in self.app.tasks.items():
             if not self.is_excluded(name):
                 task.Request = _extend(task.Request, CapturingRequest)

@@ -84,7 +84,10 @@ class Options:
     Attributes:
         exclude: Names of tasks that are not captured, in which `*` matches any text. Also exception classes, or their
             dotted paths, that make no letter.
-        fail_on_logged_error: Names of tasks that get a letter if they log an error and return. `*` matches any text.
+        fail_on_logged_exception: Whether any task gets a letter if it logs an error while it handles an exception, or
+            logs the exception later, and returns.
+        fail_on_logged_error: Names of tasks that get a letter if they log any error and return. `*` matches any text.
+        ignore_logged_errors: Names of tasks to which neither of those two options applies. `*` matches any text.
         shutdown_seconds: How long a worker that is shutting down keeps trying to send its spool.
         broker_aliases: Other addresses of the app's broker, as a refused recovery reports them.
         max_spool_bytes: The size of the spool above which new failures are lost.
@@ -96,7 +99,9 @@ class Options:
     """
 
     exclude: Sequence[str | type[BaseException]] = ()
+    fail_on_logged_exception: bool = False
     fail_on_logged_error: Sequence[str] = ()
+    ignore_logged_errors: Sequence[str] = ()
     shutdown_seconds: float = 25
     broker_aliases: Sequence[str] = ()
     max_spool_bytes: int = 2**30
@@ -108,7 +113,7 @@ class Options:
 
     def __post_init__(self) -> None:
         self._check_exclude()
-        for name in ("fail_on_logged_error", "broker_aliases"):
+        for name in ("fail_on_logged_error", "ignore_logged_errors", "broker_aliases"):
             values = getattr(self, name)
             if not isinstance(values, list | tuple) or not all(isinstance(value, str) for value in values):
                 raise ValueError(f"{name} must be a list of strings.")
@@ -116,12 +121,26 @@ class Options:
             raise ValueError("shutdown_seconds must be a number from 0 to 3600.")
         if not isinstance(self.max_spool_bytes, int) or self.max_spool_bytes < 1:
             raise ValueError("max_spool_bytes must be a positive whole number.")
-        for name in ("warn_if_temporary", "report_arguments", "report_running", "allow_pickle"):
+        for name in (
+            "fail_on_logged_exception",
+            "warn_if_temporary",
+            "report_arguments",
+            "report_running",
+            "allow_pickle",
+        ):
             if type(getattr(self, name)) is not bool:
                 raise ValueError(f"{name} must be true or false.")
         cap = self.max_worker_deaths
         if cap is not None and (type(cap) is not int or not 1 <= cap <= MAX_DEATHS):
             raise ValueError(f"max_worker_deaths must be a whole number from 1 to {MAX_DEATHS}.")
+
+    def get_logged_reason(self, task_name: str) -> SourceReason | None:
+        """Return which of a task's logged errors make a letter: all (ERROR_LOGGED), EXCEPTION_LOGGED or None."""
+        if any(fnmatchcase(task_name, pattern) for pattern in self.ignore_logged_errors):
+            return None
+        if any(fnmatchcase(task_name, pattern) for pattern in self.fail_on_logged_error):
+            return SourceReason.ERROR_LOGGED
+        return SourceReason.EXCEPTION_LOGGED if self.fail_on_logged_exception else None
 
     def _check_exclude(self) -> None:
         if not isinstance(self.exclude, list | tuple):
@@ -169,9 +188,6 @@ class Capture:
     @cached_property
     def _excluded_errors(self) -> frozenset[str]:
         return name_classes(self.options.exclude)  # Only now has the worker imported the application.
-
-    def fails_on_logged_error(self, task_name: str) -> bool:
-        return any(fnmatchcase(task_name, pattern) for pattern in self.options.fail_on_logged_error)
 
     def add_failure(self, message: Message, failure: Failure, *, is_acknowledged: bool = False, **details: Any) -> None:
         """Write a failure to the spool. `details` are the arguments of `describe_failure`.

@@ -37,6 +37,7 @@ class SourceReason(StrEnum):
     FAILED_AFTER_RETRIES = "failed_after_retries", FailureReason.MAX_ATTEMPTS_EXCEEDED
     TASK_RAISED = "task_raised", FailureReason.MAX_ATTEMPTS_EXCEEDED
     ERROR_LOGGED = "error_logged", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    EXCEPTION_LOGGED = "exception_logged", FailureReason.MAX_ATTEMPTS_EXCEEDED
     FAILURE_REPORTED = "failure_reported", FailureReason.MAX_ATTEMPTS_EXCEEDED
     RECOVERY_LOGGED_ERROR = "recovery_logged_error", FailureReason.UNKNOWN
     SOFT_TIME_LIMIT_EXCEEDED = "soft_time_limit_exceeded", FailureReason.LEASE_EXPIRED

@@ -30,6 +30,10 @@ from deadletters.errors.fingerprints import compute_fingerprint
 log = logging.Logger("mail")
 log.addHandler(logging.NullHandler())
 
+ANY_ERROR = Options(fail_on_logged_error=["*"])
+EXCEPTIONS = Options(fail_on_logged_exception=True)
+OPTED_OUT = Options(fail_on_logged_exception=True, fail_on_logged_error=["*"], ignore_logged_errors=["*"])
+
 
 @pytest.fixture
 def app(monkeypatch):
@@ -42,7 +46,7 @@ def app(monkeypatch):
 
 @pytest.fixture
 def run(app):
-    def run(function, *, fails_on_logged_error=True, recovery=None, excluded=(), follows_delivery=False, **options):
+    def run(function, *, capture=ANY_ERROR, recovery=None, excluded=(), follows_delivery=False, **options):
         """Return the outcome that the main process receives, which is None for a plain success."""
 
         def body():
@@ -53,7 +57,7 @@ def run(app):
             task.name,
             "id",
             recovery,
-            fails_on_logged_error=fails_on_logged_error,
+            logged_reason=capture.get_logged_reason(task.name),
             excluded_errors=name_classes(excluded),
             follows_delivery=follows_delivery,
         )
@@ -134,9 +138,9 @@ def test_the_last_error_with_an_exception_is_the_failure(run):
     assert failure.detail == {"logger": "mail", "message": "Gave up: slow", "first error": "Cache missed"}
 
 
-@pytest.mark.parametrize("fails_on_logged_error", [True, False])
-def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, fails_on_logged_error):
-    outcome = run(lambda: (report_failure("No recipient"), send()), fails_on_logged_error=fails_on_logged_error)
+@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS, OPTED_OUT, Options()])
+def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, capture):
+    outcome = run(lambda: (report_failure("No recipient"), send()), capture=capture)
 
     assert (outcome.reason, outcome.failure.message) == ("failure_reported", "ReportedFailure: No recipient")
 
@@ -161,7 +165,7 @@ def test_arguments_are_formatted_only_for_a_letter_and_may_be_unprintable(run):
     def task():
         log.error("Cannot mail %s", Unprintable())
 
-    assert (run(task, fails_on_logged_error=False), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
+    assert (run(task, capture=Options()), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
     assert run(task).failure.message.startswith("LoggedError: Cannot mail %s <unprintable")
 
 
@@ -261,11 +265,11 @@ def ignore():
 def test_ignore_does_not_hide_the_error(run):
     assert run(ignore).reason == "error_logged"
     assert not run(ignore).has_returned  # So its recovery continues the workflow.
-    assert run(ignore, fails_on_logged_error=False) == Outcome("IGNORED")
+    assert run(ignore, capture=Options()) == Outcome("IGNORED")
 
 
 def test_a_recovery_that_logs_is_not_a_success_even_without_the_option(run):
-    outcome = run(send, fails_on_logged_error=False, recovery=Recovery("token", "id"))
+    outcome = run(send, capture=Options(), recovery=Recovery("token", "id"))
 
     assert (outcome.reason, outcome.has_returned) == ("recovery_logged_error", True)
 
