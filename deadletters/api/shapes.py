@@ -86,7 +86,13 @@ REPORT_OUTCOME = Shape(
 )
 
 _LOGGING_TASK = Shape("LoggingTask", task=Masked(), returns=Integer(), last_reported_at=Time())
-_LOGGED_ERRORS = Shape("LoggedErrors", tasks=List(Nested(_LOGGING_TASK)), more_tasks=Integer(), opt_in=Text())
+_LOGGED_ERRORS = Shape(
+    "LoggedErrors",
+    tasks=List(Nested(_LOGGING_TASK)),
+    more_tasks=Integer(),
+    opt_in=Text("opt_in_line.text"),
+    opt_out=Text("opt_out_line.text"),
+)
 _SOURCE = Shape(
     "Source",
     name=Text(),

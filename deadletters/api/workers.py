@@ -63,10 +63,12 @@ _upload_ended = threading.Condition()
 
 _STATUS_FIELDS: Mapping[str, type] = {
     **dict.fromkeys(["name", "build", "spool_id"], str),
-    **dict.fromkeys(["destinations", "brokers", "warnings", "fail_on_logged_error", "checks"], list),
+    **dict.fromkeys(["destinations", "brokers", "warnings", "checks"], list),
+    **dict.fromkeys(["fail_on_logged_error", "ignore_logged_errors"], list),
     **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence", "counts_age"], int),
     "routes": dict,
     "task_counts": dict,
+    "fail_on_logged_exception": bool,
     "is_stopped": bool,
 }
 
@@ -228,7 +230,9 @@ class Heartbeat(serializers.Serializer):
     task_counts = DictField(child=DictField(child=IntegerField()), required=False, help_text="New outcomes by task.")
     counts_sequence = IntegerField(required=False, help_text="The counts are added only if this number has grown.")
     counts_age = IntegerField(required=False, help_text="The seconds since the oldest outcome in the counts.")
+    fail_on_logged_exception = BooleanField(required=False)
     fail_on_logged_error = ListField(child=CharField(), required=False)
+    ignore_logged_errors = ListField(child=CharField(), required=False)
     checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
     is_stopped = BooleanField(required=False)
 

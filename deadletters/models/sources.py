@@ -80,6 +80,7 @@ class TaskCount(models.Model):
         task: Their `message_type`, or the name of a perspective. Not masked.
         started_at: No outcome is older than this. None means `hour`.
         logged_error: The runs that returned after logging an error, unless the task is opted in and so has failed.
+        without_exception: Those of them that `fail_on_logged_exception` passed over, because they had no exception.
         succeeded_since_failure: The successes in the batches that began after `failure_reported_at`. The order of
             outcomes within a batch, or in batches that overlap, is unknown.
     """
@@ -91,6 +92,7 @@ class TaskCount(models.Model):
     succeeded = models.BigIntegerField()
     failed = models.BigIntegerField()
     logged_error = models.BigIntegerField()
+    without_exception = models.BigIntegerField(db_default=0)
     succeeded_since_failure = models.BigIntegerField()
     started_at = models.DateTimeField(null=True)
     failure_reported_at = models.DateTimeField(null=True)
@@ -126,7 +128,8 @@ class SourceWorker(models.Model):
         dropped: Records that were lost because the spool was full.
         counts_sequence: The number of its last batch of task counts, or None if it reports no counts.
         checks: The checks that it supports, such as "signature". Version 0.1.0 reports none.
-        fail_on_logged_error: The patterns in its option of that name.
+        fail_on_logged_error, ignore_logged_errors: The patterns in its options of those names.
+        fail_on_logged_exception: Its option of that name, or None up to version 0.2.0 of the client.
         connected_since: The start of its current series of requests without a long gap.
         is_stopped: It has reported that it is shutting down.
     """
@@ -147,6 +150,8 @@ class SourceWorker(models.Model):
     counts_sequence = models.BigIntegerField(null=True)
     checks = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     fail_on_logged_error = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
+    ignore_logged_errors = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
+    fail_on_logged_exception = models.BooleanField(null=True)
     first_seen_at = models.DateTimeField(db_default=Now())
     connected_since = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())

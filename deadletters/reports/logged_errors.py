@@ -1,61 +1,168 @@
-"""The tasks that log an error and return, without getting a letter."""
+"""The tasks that log an error and return without getting a letter, and the lines that opt a task in or out."""
 
 import glob
 import json
-from collections.abc import Sequence
+import shlex
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from fnmatch import fnmatchcase
-from typing import Any
+from functools import cached_property
+from typing import Any, Literal, NamedTuple
 
-from django.db.models import Max, Q, Sum
-from django.db.models.functions import Now
+from django.conf import settings
 
 from deadletters.connectors.celery.heartbeats import MAX_PATTERNS
 from deadletters.connectors.celery.task_counts import MAX_TASKS, RETENTION
-from deadletters.connectors.celery.workers import MAX_LISTED
-from deadletters.models import SourceWorker, TaskCount
-from deadletters.models.sources import IS_LIVE
+from deadletters.connectors.celery.workers import has_workers
+from deadletters.connectors.registry import get_connectors
+from deadletters.models.sources import WORKER_TIMEOUT
+from queues.db import fetch_all
 from queues.masking.text import mask_text
 
 MAX_LISTED_TASKS = 20
 
+# A source's options are those of its live workers, and of the newest one in case none is live. Once all of them capture
+# exceptions, only the errors without one are counted. Workers in other languages report no Celery brokers.
+_SOURCES_SQL = """
+WITH sources AS (
+    SELECT * FROM (SELECT name FROM deadletters_remote_sources UNION SELECT unnest(%(connectors)s::text[])) s
+     WHERE name = coalesce(%(source)s::text, name)
+)
+SELECT s.name AS source, o.*, t.*
+  FROM sources s, LATERAL (
+       WITH workers AS (
+           SELECT DISTINCT fail_on_logged_exception, fail_on_logged_error, ignore_logged_errors,
+                  is_live AND counts_sequence IS NULL AND brokers <> '{}' AS is_uncounted
+             FROM (SELECT *, NOT is_stopped AND last_seen_at > statement_timestamp() - %(timeout)s AS is_live,
+                          id = max(id) OVER () AS is_newest
+                     FROM deadletters_source_workers WHERE source = s.name) w
+            WHERE is_live OR is_newest
+       )
+       SELECT bool_and(fail_on_logged_exception IS TRUE) IS TRUE AS captures_exceptions,
+              bool_or(fail_on_logged_exception IS NULL) IS TRUE AS has_old_client,
+              bool_or(is_uncounted) IS TRUE AS is_uncounted,
+              ARRAY(SELECT DISTINCT unnest(fail_on_logged_error) FROM workers
+                     ORDER BY 1 LIMIT %(patterns)s) AS opted_in,
+              ARRAY(SELECT DISTINCT unnest(ignore_logged_errors) FROM workers
+                     ORDER BY 1 LIMIT %(patterns)s) AS opted_out
+         FROM workers
+       ) o, LATERAL (
+       SELECT array_agg(task) AS tasks, array_agg(total) AS totals, array_agg(last_logged_at) AS times
+         FROM (SELECT task, max(last_logged_at) AS last_logged_at,
+                      sum(CASE WHEN o.captures_exceptions THEN without_exception ELSE logged_error END)::bigint AS total
+                 FROM deadletters_task_counts
+                WHERE source = s.name AND logged_error > 0 AND hour >= now() - %(retention)s
+                  AND (without_exception > 0 OR NOT o.captures_exceptions)
+                GROUP BY task ORDER BY total DESC, task LIMIT %(tasks)s) c
+       ) t
+ ORDER BY s.name
+"""
+
+
+class LoggingTask(NamedTuple):
+    """How often a task has returned after logging an error, within `RETENTION`. Its name is not masked."""
+
+    task: str
+    returns: int
+    last_reported_at: datetime
+
+
+class OptionLine(NamedTuple):
+    """A line that sets an option of a source's workers, and the place where it belongs."""
+
+    text: str
+    place: Literal["connect", "settings", "environment"]
+
 
 @dataclass(frozen=True, kw_only=True)
 class LoggedErrors:
-    """The tasks of one source that have returned after logging an error within `RETENTION`, and are not opted in.
+    """What the workers of one source do with logged errors.
 
     Attributes:
-        tasks: The most frequent ones. Each has `task` (not masked), `returns` and `last_reported_at`.
-        more_tasks: The number of others.
-        opt_in: An argument for `connect`, or a line for the settings, that adds `tasks` to the patterns. Masked.
+        captures_exceptions: All workers have `fail_on_logged_exception`.
+        has_old_client: A worker knows neither that option nor `ignore_logged_errors`, and would not start with them.
+        is_uncounted: A live worker has version 0.1.0 of the client, which does not notice logged errors.
+        opted_in: The patterns in `fail_on_logged_error`.
+        opted_out: The patterns in `ignore_logged_errors`.
+        counts: The tasks whose logged errors got no letters, most frequent first.
     """
 
-    tasks: Sequence[Any]
-    more_tasks: int
-    opt_in: str
+    source: str
+    captures_exceptions: bool
+    has_old_client: bool
+    is_uncounted: bool
+    opted_in: Sequence[str]
+    opted_out: Sequence[str]
+    counts: Sequence[LoggingTask]
+
+    @cached_property
+    def undecided_tasks(self) -> list[LoggingTask]:
+        """Those of `counts` that are neither opted in nor out."""
+        patterns = [*self.opted_in, *self.opted_out]
+        return [row for row in self.counts if not any(fnmatchcase(row.task, pattern) for pattern in patterns)]
+
+    @property
+    def tasks(self) -> list[LoggingTask]:
+        return self.undecided_tasks[:MAX_LISTED_TASKS]
+
+    @property
+    def more_tasks(self) -> int:
+        return len(self.undecided_tasks) - len(self.tasks)
+
+    @property
+    def capture_line(self) -> OptionLine:
+        return self._format_option("fail_on_logged_exception", value=True)
+
+    @property
+    def opt_in_line(self) -> OptionLine:
+        return self._format_patterns("fail_on_logged_error", self.opted_in, (row.task for row in self.tasks))
+
+    @property
+    def opt_out_line(self) -> OptionLine:
+        return self.format_opt_out(row.task for row in self.tasks)
+
+    def is_opted_out(self, task: str) -> bool:
+        return any(fnmatchcase(task, pattern) for pattern in self.opted_out)
+
+    def format_opt_out(self, tasks: Iterable[str]) -> OptionLine:
+        """Return the masked line that opts out exactly these tasks, besides those that are opted out already."""
+        return self._format_patterns("ignore_logged_errors", self.opted_out, tasks)
+
+    def _format_patterns(self, name: str, patterns: Sequence[str], tasks: Iterable[str]) -> OptionLine:
+        added = sorted(glob.escape(mask_text(task)) for task in tasks)
+        return self._format_option(name, [*map(mask_text, patterns), *added])
+
+    def _format_option(self, name: str, value: Any) -> OptionLine:
+        if (options := getattr(settings, "OPTIONS_FROM_ENVIRONMENT", {}).get(self.source)) is not None:
+            text = shlex.quote(json.dumps(options | {name: value}))
+            return OptionLine(f"DEADLETTERS_CAPTURE_OPTIONS={text}", "environment")
+        # repr() escapes invisible characters, so the pasted code is the code that the reader saw.
+        if self.source in get_connectors():
+            target = f"DEADLETTERS['CONNECTORS'][{self.source!r}].setdefault('OPTIONS', {{}})"
+            return OptionLine(f"{target}[{name!r}] = {value!r}", "settings")
+        return OptionLine(f"{name}={value!r}", "connect")  # A second call would replace the first one's options.
 
 
-def find_logged_errors(source: str, *, is_remote: bool) -> LoggedErrors | None:
-    """Return None if there are no such tasks."""
-    counts = TaskCount.objects.filter(source=source, logged_error__gt=0, hour__gte=Now() - RETENTION)
-    totals = counts.values("task").annotate(returns=Sum("logged_error"), last_reported_at=Max("last_logged_at"))
-    rows = totals.order_by("-returns", "task").values_list("task", "returns", "last_reported_at", named=True)
-    patterns = _list_patterns(source)
-    tasks = [row for row in rows[:MAX_TASKS] if not any(fnmatchcase(row.task, pattern) for pattern in patterns)]
-    if not (listed := tasks[:MAX_LISTED_TASKS]):
-        return None
-    names = [*map(mask_text, patterns), *sorted(glob.escape(mask_text(row.task)) for row in listed)]
-    value = json.dumps(names, ensure_ascii=False)  # Python would read an escaped surrogate pair as two characters.
-    if is_remote:
-        line = f"fail_on_logged_error={value}"  # A second call of `connect` would replace the first one's options.
-    else:
-        line = f'DEADLETTERS["CONNECTORS"]["{source}"].setdefault("OPTIONS", {{}})["fail_on_logged_error"] = {value}'
-    return LoggedErrors(tasks=listed, more_tasks=len(tasks) - len(listed), opt_in=line)
-
-
-def _list_patterns(source: str) -> list[str]:
-    """Return the patterns of the live workers, and of the newest one in case none is live."""
-    workers = SourceWorker.objects.filter(source=source).order_by("-pk")
-    options = workers.filter(IS_LIVE | Q(pk__in=workers[:1])).values_list("fail_on_logged_error", flat=True)
-    distinct = options.order_by("fail_on_logged_error").distinct()[:MAX_LISTED]
-    return list(dict.fromkeys(pattern for patterns in distinct for pattern in patterns))[:MAX_PATTERNS]
+def list_logged_errors(source: str | None = None, *, max_tasks: int = MAX_TASKS) -> list[LoggedErrors]:
+    """Describe each source that can have workers, or only the named one, in one query."""
+    params = {
+        "source": source,
+        "connectors": [name for name, connector in get_connectors().items() if has_workers(connector)],
+        "timeout": WORKER_TIMEOUT,
+        "retention": RETENTION,
+        "patterns": MAX_PATTERNS,
+        "tasks": max_tasks,
+    }
+    return [
+        LoggedErrors(
+            source=row.source,
+            captures_exceptions=row.captures_exceptions,
+            has_old_client=row.has_old_client,
+            is_uncounted=row.is_uncounted,
+            opted_in=row.opted_in,
+            opted_out=row.opted_out,
+            counts=list(map(LoggingTask, row.tasks, row.totals, row.times)) if row.tasks else [],
+        )
+        for row in fetch_all(_SOURCES_SQL, params)
+    ]

@@ -1,10 +1,10 @@
 """The state of each source, for the Sources page."""
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Any
 
 from django.db.models import Q
@@ -23,8 +23,7 @@ from deadletters.display.sections import Section, load_section
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.models import ConnectorState, RecoveryStatus, SourceToken, SourceWorker
 from deadletters.reports.health import get_grace
-from deadletters.reports.logged_errors import LoggedErrors, find_logged_errors
-from queues.db import fetch_distinct
+from deadletters.reports.logged_errors import LoggedErrors, list_logged_errors
 from queues.masking.text import mask_and_truncate
 
 SILENT_AFTER = timedelta(minutes=5)
@@ -42,6 +41,7 @@ class SourceRow:
         workers: The result of `list_workers`.
         unclaimed: The number of recoveries that wait for each queue that no live worker consumes.
         tokens: Those that are valid or `is_refused`, newest first. Each also has `is_in_use`.
+        load_logged_errors: Shared by all rows, so that its query runs at most once.
     """
 
     name: str
@@ -51,7 +51,7 @@ class SourceRow:
     workers: Sequence[Any]
     unclaimed: Mapping[str, int]
     tokens: Sequence[Any]
-    has_logged_errors: bool
+    load_logged_errors: Callable[[], Section[list[LoggedErrors]]]
     open: int
     redelivered: int
     now: datetime
@@ -95,9 +95,11 @@ class SourceRow:
     @cached_property
     def logged_errors(self) -> Section[LoggedErrors | None]:
         """The tasks that hide their errors. They do not affect `health`, because many such errors are harmless."""
-        if not self.has_logged_errors:
+        if self.summary is None:
             return Section(name="logged errors", value=None)
-        return load_section("logged errors", partial(find_logged_errors, self.name, is_remote=self.is_remote))
+        section = self.load_logged_errors()
+        own = (errors for errors in section.value or () if errors.source == self.name and errors.undecided_tasks)
+        return Section(name=section.name, value=next(own, None), error=section.error)
 
     @property
     def has_problem(self) -> bool:
@@ -147,7 +149,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
     summaries, workers = summarize_workers(), list_workers(with_workers)
     unclaimed = _count_unclaimed(only)
     tokens = _list_tokens(names)
-    with_errors = fetch_distinct("deadletters_task_counts", "source", where="logged_error > 0", limit=10_000)
+    load_logged_errors = cache(lambda: load_section("logged errors", partial(list_logged_errors, only)))
 
     return [
         SourceRow(
@@ -158,7 +160,7 @@ def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
             workers=workers[name],
             unclaimed=unclaimed[name],
             tokens=tokens[name],
-            has_logged_errors=name in with_workers and name in with_errors,
+            load_logged_errors=load_logged_errors,
             open=counts[name][RecoveryStatus.PENDING],
             redelivered=counts[name][RecoveryStatus.REDELIVERED],
             now=now,

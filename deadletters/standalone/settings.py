@@ -253,9 +253,13 @@ if DEMO:
     }
     DEADLETTERS.setdefault("LINKS", [_links])
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
+_capture_options = {"fail_on_logged_exception": DEMO, **env.json_object("DEADLETTERS_CAPTURE_OPTIONS")}
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     # The spool lasts as long as an embedded database, about which the launcher warns.
     _options = {"warn_if_temporary": DATABASES["default"]["HOST"] != str(DataPaths(data=DATA_DIR).sockets)}
+    _options |= _capture_options
+    if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
+        OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}  # The pages then show how to change the variable.
     DEADLETTERS["CONNECTORS"] = {
         "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
         **DEADLETTERS.get("CONNECTORS", {}),

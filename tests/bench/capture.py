@@ -47,6 +47,7 @@ class Project:
         return Workers(
             command,
             DEADLETTERS_CAPTURE_CELERY=str(captures),
+            DEADLETTERS_CAPTURE_OPTIONS='{"fail_on_logged_exception": true}',
             BENCH_FAIL="1" if is_failing else "",
             BENCH_TASK_SECONDS=str(seconds),
         )
@@ -233,7 +234,7 @@ def run_backlog(project: Project, count: int, *, captures: bool, is_failing: boo
             workers.wait_until(lambda: DeadLetter.objects.count() == count, interval=0.05)
             ended = time.monotonic()
         sample = Sample((count - 1) / (ended - first.time), get_peak_memory(*list_processes(workers)))
-    assert SourceWorker.objects.exists() == captures
+    assert SourceWorker.objects.filter(fail_on_logged_exception=True).exists() == captures
     return sample
 
 

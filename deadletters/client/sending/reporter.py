@@ -17,6 +17,7 @@ from deadletters.client.messaging.brokers import describe_broker, get_broker_add
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.recoveries import list_own_destinations
+from deadletters.client.sending.silent_loggers import describe_silent_loggers
 from deadletters.client.storage.capture import Capture
 from deadletters.client.storage.spool import Record, group_records
 
@@ -229,6 +230,7 @@ class Reporter(threading.Thread):
         errors = [self.spool.write_error, *self.worker.deliveries.list_warnings(), *list(self.problems)[-1:]]
         if self.was_broker_lost:
             errors.append("The worker has lost its connection to the broker, so it can run no tasks.")
+        errors.append(describe_silent_loggers(self.worker.app, self.capture))
         is_amqp = describe_broker(self.worker.app).startswith("amqp")
         self.status = {
             "worker_id": self.worker_id,
@@ -245,6 +247,8 @@ class Reporter(threading.Thread):
             "is_stopped": is_stopped,
             "checks": ["signature", MOVES_CHECK, check_task.NAME],
             "fail_on_logged_error": list(self.capture.options.fail_on_logged_error),
+            "fail_on_logged_exception": self.capture.options.fail_on_logged_exception,
+            "ignore_logged_errors": list(self.capture.options.ignore_logged_errors),
         }
         self.dashboard.send_heartbeat(self.status | self.capture.counter.get_batch())
         self.capture.counter.confirm_batch()

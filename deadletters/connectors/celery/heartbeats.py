@@ -48,7 +48,11 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     "brokers": lambda addresses: [_clean(address) for address in addresses[:MAX_BROKERS]],
     "warnings": lambda warnings: [_clean(warning) for warning in warnings[:MAX_WARNINGS]],
     **dict.fromkeys(["spooled", "refused", "dropped"], lambda count: min(max(count, 0), _MAX_COUNT)),
-    "fail_on_logged_error": lambda patterns: [excerpt(pattern, MAX_TYPE_LENGTH) for pattern in patterns[:MAX_PATTERNS]],
+    "fail_on_logged_exception": bool,
+    **dict.fromkeys(
+        ["fail_on_logged_error", "ignore_logged_errors"],
+        lambda patterns: [excerpt(pattern, MAX_TYPE_LENGTH) for pattern in patterns[:MAX_PATTERNS]],
+    ),
     "checks": lambda names: [_clean(name, 50) for name in names[:MAX_PATTERNS]],
     "is_stopped": bool,
 }

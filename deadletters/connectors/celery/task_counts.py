@@ -12,7 +12,7 @@ from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.models import SourceWorker, TaskCount
 from queues.db import execute
 
-COUNT_FIELDS = ("succeeded", "failed", "logged_error")
+COUNT_FIELDS = ("succeeded", "failed", "logged_error", "without_exception")
 RETENTION = timedelta(days=7)
 MAX_TASKS = 2_000
 """The most rows for one source and hour. Concurrent heartbeats can exceed it by their own size."""
@@ -29,16 +29,17 @@ WITH batch AS NOT MATERIALIZED (
     SELECT task FROM deadletters_task_counts JOIN batch USING (hour) WHERE source = %(source)s
 ), reported AS (
     SELECT *, task IN (SELECT task FROM stored) AS is_stored
-      FROM jsonb_to_recordset(%(rows)s::jsonb) AS r(task text, succeeded bigint, failed bigint, logged_error bigint)
+      FROM jsonb_to_recordset(%(rows)s::jsonb)
+           AS r(task text, succeeded bigint, failed bigint, logged_error bigint, without_exception bigint)
 ), numbered AS (
     SELECT *, (SELECT count(*) FROM stored)
               + row_number() OVER (PARTITION BY is_stored ORDER BY logged_error DESC, failed DESC) AS number
       FROM reported
 )
 INSERT INTO deadletters_task_counts AS c (
-       source, hour, task, started_at, succeeded, failed, logged_error,
+       source, hour, task, started_at, succeeded, failed, logged_error, without_exception,
        succeeded_since_failure, failure_reported_at, last_logged_at)
-SELECT %(source)s, hour, task, started_at, succeeded, failed, logged_error,
+SELECT %(source)s, hour, task, started_at, succeeded, failed, logged_error, without_exception,
        0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END
   FROM numbered, batch
  WHERE is_stored OR number <= %(limit)s - CASE WHEN logged_error > 0 THEN 0 ELSE %(reserved)s END
@@ -47,6 +48,7 @@ SELECT %(source)s, hour, task, started_at, succeeded, failed, logged_error,
    SET started_at = least(coalesce(c.started_at, c.hour), excluded.started_at),
        succeeded = c.succeeded + excluded.succeeded, failed = c.failed + excluded.failed,
        logged_error = c.logged_error + excluded.logged_error,
+       without_exception = c.without_exception + excluded.without_exception,
        succeeded_since_failure = CASE
            WHEN excluded.failed > 0 THEN 0
            WHEN excluded.started_at >= c.failure_reported_at THEN c.succeeded_since_failure + excluded.succeeded

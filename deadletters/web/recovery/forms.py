@@ -56,7 +56,7 @@ class StartForm(VersionedActionForm, NoteCheckingForm):
     accept_logged_errors = forms.BooleanField(
         label=_("Accept logged errors"),
         help_text=_(
-            "A Celery task that logs an error and returns is closed as Redelivered (unconfirmed) instead of held. "
+            "A Celery task that logs an error and returns is closed as Redelivered (unconfirmed) instead of failing. "
             "This accepts any error, even that of an outage. Tasks in fail_on_logged_error still fail."
         ),
         required=False,

@@ -1,4 +1,4 @@
-"""A task that raises at first, and catches its error in a recovery."""
+"""Tasks that catch and log their errors, at first or in a recovery."""
 
 import pytest
 from celery import signature
@@ -6,9 +6,11 @@ from celery import signature
 from deadletters.letters import services
 from deadletters.letters.queries.detail import get_letter
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.reports.logged_errors import list_logged_errors
 from tests.support.factories import create_user
 from tests.support.workers import eventually
 from tests.system.celery.setups import Setup
+from tests.system.celery.test_incidents import Project
 
 
 @pytest.mark.slow
@@ -76,3 +78,22 @@ def test_a_task_that_only_logged_a_warning_runs_again_after_reopening(deploy):
     deployment.stop_worker()
     starts = [record["id"] for record in deployment.ledger.read() if record["event"] == "started"]
     assert (starts.count("mail"), starts.count("link")) == (3, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setup", [Setup("prefork", reporting="http"), Setup("threads")], ids=str)
+def test_any_task_that_logs_an_exception_gets_a_letter_unless_it_is_opted_out(deploy, setup):
+    project = Project(deploy, setup, fail_on_logged_exception=True, ignore_logged_errors=["mail.send"])
+    for name in ("mail.send", "log_without_exception", "catch"):
+        project.wait_for("task_postrun", task_id := project.send(name))
+
+    letter = project.wait_for_letter(task_id)
+    assert (letter.source_reason, [each["code"] for each in letter.warnings]) == ("exception_logged", ["may_have_run"])
+    assert "CardDeclined" in letter.error_text
+    project.deployment.fix()
+    assert project.recover(task_id).recovery_status == RecoveryStatus.RECOVERED
+
+    project.deployment.stop_worker()
+    (errors,) = list_logged_errors(letter.source_table)
+    assert (DeadLetter.objects.count(), errors.captures_exceptions, errors.opted_out) == (1, True, ["mail.send"])
+    assert [row.task for row in errors.tasks] == ["log_without_exception"]

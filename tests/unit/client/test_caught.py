@@ -23,7 +23,8 @@ from deadletters.client.hooks.attempts import (
     TraceResult,
 )
 from deadletters.client.messaging.messages import Recovery, restart_task
-from deadletters.client.storage.capture import Options
+from deadletters.client.sending.silent_loggers import describe_silent_loggers
+from deadletters.client.storage.capture import Capture, Options
 from deadletters.common.log_records import RecordFactory
 from deadletters.errors.fingerprints import compute_fingerprint
 
@@ -91,12 +92,53 @@ def send(handle=lambda _: log.exception("Not sent")):
         report_failure,
     ],
 )
-def test_a_caught_error_is_described_as_if_the_task_had_raised_it(run, handle):
-    outcome = run(lambda: send(handle))
+@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS])
+def test_a_caught_error_is_described_as_if_the_task_had_raised_it(run, handle, capture):
+    outcome = run(lambda: send(handle), capture=capture)
 
     functions = [line.split()[-1] for line in outcome.failure.trace.splitlines() if line.startswith("  File")]
     assert (functions[0], functions[-4:]) == ("trace_task", ["body", "<lambda>", "send", "connect"])
     assert (outcome.failure.message, outcome.warnings) == ("ConnectionError: SMTP is down", (CAUGHT_WARNING,))
+
+
+@pytest.mark.parametrize("recovery", [None, Recovery("token", "id")])
+@pytest.mark.parametrize(
+    ("task", "state", "reason"),
+    [
+        (lambda: (send(), log.error("Finished with errors")), "FAILURE", "exception_logged"),
+        (lambda: log.error("Gave up: %s", OSError()), "FAILURE", "exception_logged"),
+        (lambda: (send(), connect()), "FAILURE", "task_raised"),
+        (lambda: (send(), current_task.retry()), "RETRY", None),
+    ],
+)
+def test_a_logged_exception_is_the_failure_unless_the_task_raises_or_retries(run, task, state, reason, recovery):
+    outcome = run(task, capture=EXCEPTIONS, recovery=recovery)
+
+    assert (outcome.state, outcome.failure and outcome.reason) == (state, reason)
+
+
+@pytest.mark.parametrize(
+    "task", [lambda: log.error("No recipient"), lambda: log.error("No recipient", exc_info=(None,) * 3)]
+)
+def test_an_error_without_an_exception_is_only_counted_but_confirms_no_recovery(run, task):
+    assert run(task, capture=EXCEPTIONS) == Outcome("SUCCESS", has_logged_error=True, lacks_exception=True)
+    assert run(task, capture=EXCEPTIONS, recovery=Recovery("token", "id")).reason == "recovery_logged_error"
+
+
+@pytest.mark.parametrize(("capture", "excluded"), [(Options(), []), (OPTED_OUT, []), (EXCEPTIONS, [OSError])])
+def test_a_logged_exception_makes_no_letter_by_default_or_after_opting_out(run, capture, excluded):
+    assert run(send, capture=capture, excluded=excluded) == Outcome("SUCCESS", has_logged_error=True)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_disabled", "is_named"),
+    [(EXCEPTIONS, True, True), (EXCEPTIONS, False, False), (OPTED_OUT, True, False)],
+)
+def test_a_disabled_logger_is_named_if_it_hides_failures(app, tmp_path, monkeypatch, options, is_disabled, is_named):
+    app.task(send, shared=False)
+    monkeypatch.setattr(log, "disabled", is_disabled)
+
+    assert (log.name in describe_silent_loggers(app, Capture(tmp_path, "", options))) == is_named
 
 
 def test_a_recovery_reports_its_first_warning(run):
@@ -239,7 +281,7 @@ def test_errors_of_coroutines_and_eager_subtasks_are_the_tasks(run, app):
         app.task(send, shared=False).apply,
         app.task(connect, shared=False).apply,
     ):
-        assert run(task).failure.message == "ConnectionError: SMTP is down"
+        assert run(task, capture=EXCEPTIONS).failure.message == "ConnectionError: SMTP is down"
 
 
 def test_a_neighbour_is_not_blamed(run):

@@ -28,6 +28,7 @@ NOT_OPTED_IN = {
     "error": "OSError",
 }
 OPTED_IN = {"source_reason": "error_logged", "warnings": [CAUGHT_WARNING.text, WORKFLOW_SENT_WARNING.text]}
+EXCEPTION = {"source_reason": "exception_logged", "warnings": [CAUGHT_WARNING.text], "error": "OSError"}
 
 
 @pytest.fixture
@@ -47,7 +48,11 @@ def fail_recoveries(worker, **fields):
 
 @pytest.mark.parametrize(
     ("fields", "accepts", "status"),
-    [(NOT_OPTED_IN, False, RecoveryStatus.HELD), (OPTED_IN, True, RecoveryStatus.PENDING)],
+    [
+        (NOT_OPTED_IN, False, RecoveryStatus.HELD),
+        (OPTED_IN, True, RecoveryStatus.PENDING),
+        (EXCEPTION, False, RecoveryStatus.PENDING),
+    ],
 )
 def test_a_logged_error_fails_the_canary(worker, operator, fields, accepts, status):
     worker.fail(id="a"), worker.fail(id="b")
@@ -77,6 +82,8 @@ def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page,
     [
         (OPTED_IN, OPTED_IN, False, 3),
         ({}, OPTED_IN, False, 3),
+        (EXCEPTION, EXCEPTION, False, 3),
+        ({"error": "OSError"}, EXCEPTION, False, 3),
         ({}, OPTED_IN, True, 1),
         (OPTED_IN, {**OPTED_IN, "warnings": [RESENT_WARNING.text]}, False, 1),
         ({}, NOT_OPTED_IN, False, 1),
@@ -91,11 +98,12 @@ def test_only_a_task_that_is_opted_in_is_probed_again(worker, operator, first, l
 
 
 @pytest.mark.parametrize("wait_seconds", [0, 3600])
-def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operator, wait_seconds):
-    worker.send(*(failure(id=name) for name in "abc"))
+@pytest.mark.parametrize(("first", "later"), [({}, NOT_OPTED_IN), (EXCEPTION, EXCEPTION)])
+def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operator, wait_seconds, first, later):
+    worker.send(*(failure(id=name, **first) for name in "abc"))
     run_id = start_run(operator, LETTERS, Plan(canary=1, wait_seconds=wait_seconds, accept_logged_errors=True))
 
-    assert sum(len(fail_recoveries(worker, **NOT_OPTED_IN)) for _ in range(4)) == 3
+    assert sum(len(fail_recoveries(worker, **later)) for _ in range(4)) == 3
 
     run = RecoveryRun.objects.get()
     assert (run.state, run.probe_count, item_counts(run_id)) == (
@@ -105,7 +113,7 @@ def test_accepted_errors_pass_and_close_their_letters_unconfirmed(worker, operat
     )
     for letter in DeadLetter.objects.all():
         assert (letter.recovery_status, letter.error_text) == (RecoveryStatus.REDELIVERED, "OSError")
-        assert letter.get_warnings() == [RECOVERY_LOGGED_WARNING.text]
+        assert letter.get_warnings() == later["warnings"]
         assert letter.occurrences.get(number=1).outcome == "redelivered"
 
 

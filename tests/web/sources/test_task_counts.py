@@ -28,7 +28,7 @@ def list_tasks(page):
 
 
 def copy_option(page):
-    return select_one(page.get("/sources/"), ".logged-errors [data-copy]").get("data-copy")
+    return select_one(page.get("/sources/"), "[data-option=opt-in] [data-copy]").get("data-copy")
 
 
 def test_each_batch_of_each_worker_counts_once():
@@ -36,7 +36,7 @@ def test_each_batch_of_each_worker_counts_once():
         for sequence in (1, 1, 2, 1):
             worker.beat(counts_sequence=sequence, task_counts={"mail": {"succeeded": 3, "newer": "x", **LOGGED}})
 
-    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4)
+    assert TaskCount.objects.values_list(*COUNT_FIELDS).get() == (12, 0, 4, 0)
 
 
 def test_repeated_batch_keeps_its_counts_and_grows_older(monkeypatch):

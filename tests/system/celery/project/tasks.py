@@ -115,6 +115,11 @@ task(
 )
 
 
+@task
+def log_without_exception(*args):
+    get_task_logger(__name__).error("The customer has no address")
+
+
 def catch(self, *args, reports=False):
     """A test can make it end in other ways, with files."""
     if (DIRECTORY / "dies").exists():
