@@ -48,7 +48,7 @@ from deadletters.common.failures.reasons import DEATH_REASONS, SourceReason
 from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWarning, WarningCode
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
-from deadletters.common.text import safe_str
+from deadletters.common.text import escape_controls, safe_str
 
 log = logging.getLogger("deadletters.client")
 
@@ -136,9 +136,10 @@ class Options:
 
     def get_logged_reason(self, task_name: str) -> SourceReason | None:
         """Return which of a task's logged errors make a letter: all (ERROR_LOGGED), EXCEPTION_LOGGED or None."""
-        if any(fnmatchcase(task_name, pattern) for pattern in self.ignore_logged_errors):
+        names = {task_name, escape_controls(task_name)}  # The dashboard knows only the escaped name.
+        if any(fnmatchcase(name, pattern) for name in names for pattern in self.ignore_logged_errors):
             return None
-        if any(fnmatchcase(task_name, pattern) for pattern in self.fail_on_logged_error):
+        if any(fnmatchcase(name, pattern) for name in names for pattern in self.fail_on_logged_error):
             return SourceReason.ERROR_LOGGED
         return SourceReason.EXCEPTION_LOGGED if self.fail_on_logged_exception else None
 

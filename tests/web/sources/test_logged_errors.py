@@ -78,7 +78,9 @@ def test_all_sources_take_one_query(django_assert_num_queries):
 def test_group_and_letter_opt_out_exactly_their_task_and_keep_earlier_choices(page, name):
     worker = RemoteWorker()
     worker.beat(fail_on_logged_exception=True, ignore_logged_errors=["chat.*"])
-    letter = worker.fail(type=name, headers={"task": name, "id": "task-1"}, error=ERROR, source_reason="exception_logged")
+    letter = worker.fail(
+        type=name, headers={"task": name, "id": "task-1"}, error=ERROR, source_reason="exception_logged"
+    )
     update_groups()
 
     for subject in (letter, FailureGroup.objects.get()):
