@@ -113,7 +113,7 @@ class WarningClass(StrEnum):
 
     WAIT = "wait"  # Blocks automation and runs. A person can still recover the single letter.
     PERSON = "person"  # Blocks automation, and a person must acknowledge it.
-    REPEAT = "repeat"  # The same, but the only risk is that the task runs twice.
+    REPEAT = "repeat"  # The same, but a policy can declare the task safe to repeat, which allows automation.
     NOTICE = "notice"  # Blocks nothing.
 
 
@@ -211,7 +211,11 @@ class Decision(StrEnum):
         _("Another delivery may still do the work, so policies and runs skip the letter."),
         _("Wait for its outcome, or recover this letter by itself."),
     )
-    HAS_WARNINGS = "has_warnings", _("A warning prevents automatic retries."), _("Read it, then recover or give up.")
+    HAS_WARNINGS = (
+        "has_warnings",
+        _("A warning prevents automatic retries."),
+        _("Read it, then recover or give up. A policy can cover a task that is safe to repeat."),
+    )
     SCHEDULE_DISABLED = (
         "schedule_disabled",
         _("The recovery schedule is disabled."),
@@ -264,7 +268,7 @@ class Decision(StrEnum):
     EXHAUSTED = (
         "exhausted",
         _("The policy allows no further retry."),
-        _("Recover the letter, or mark its group as fixed in a build."),
+        _("Recover the letter. Marking its group as fixed in a build retries it too, unless it has had ten repeats."),
     )
 
     # Recovering.

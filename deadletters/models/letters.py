@@ -114,6 +114,7 @@ class DeadLetter(models.Model):
             tokens have this time for the messages of recoveries.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
+        repeat_count: How often automation has sent the letter although it may have run. See `sql/repeats.sql`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -162,6 +163,7 @@ class DeadLetter(models.Model):
     original_id = models.UUIDField(null=True)
     edited_version = models.IntegerField(null=True)
     recoveries_total = models.IntegerField(db_default=0)
+    repeat_count = models.IntegerField(db_default=0, editable=False)
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.

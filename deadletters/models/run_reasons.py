@@ -64,6 +64,8 @@ class ItemReason(models.TextChoices):
     MANUAL_POLICY = "manual_policy", _("its policy is no longer automatic")
     IN_FLIGHT = "in_flight", _("another delivery may still do the work")
     HAS_WARNINGS = "has_warnings", _("it has a warning that nobody has acknowledged")
+    NO_RETRIES_LEFT = "no_retries_left", _("it may have run already, and has no automatic retries left")
+    REPEAT_NOT_DUE = "repeat_not_due", _("left to its policy, because it is too soon to repeat it")
     TOO_MANY_WARNINGS = "too_many_warnings", _("the review had no room for its warning; recover it in a smaller run")
     LOCKED = "locked", _("locked by another transaction")
     STREAM_BLOCKED = "stream_blocked", _("an earlier dead letter blocks its stream")

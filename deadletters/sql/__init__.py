@@ -25,6 +25,7 @@ FILES = [
     "lifecycle.sql",
     "progress.sql",
     "warnings.sql",
+    "repeats.sql",
     "fingerprints.sql",
     "builds.sql",
     "samples.sql",
@@ -83,6 +84,8 @@ CONSTANTS = {
     "outcome_timeout": f"interval '{lifecycle.OUTCOME_TIMEOUT.total_seconds():g} seconds'",
     "max_retry_delay": f"interval '{lifecycle.MAX_RETRY_DELAY.days} days'",
     "max_handler_recoveries": str(lifecycle.MAX_HANDLER_RECOVERIES),
+    "max_repeats": str(lifecycle.MAX_REPEATS),
+    "first_repeat_interval": f"interval '{lifecycle.FIRST_REPEAT_INTERVAL.total_seconds():g} seconds'",
 }
 
 _WORK_COLUMNS = [

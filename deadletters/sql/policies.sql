@@ -40,8 +40,8 @@ END $$;
 -- Returns what blocks the automatic recovery of a letter, apart from its policy. A group's hold counts at once, before
 -- it has been copied to the letter. No row if the letter does not exist. Takes no locks.
 --
--- restriction: the first Decision (lifecycle.py) that applies, or NULL. "Retry now" overrides all but holds and
---     warnings. 'exhausted' comes last, because it is the only one that a build retry overrides.
+-- restriction: the first Decision (lifecycle.py) that applies, or NULL. "Retry now" overrides all but holds, warnings
+--     and the limit of repeats. 'exhausted' comes last, because it is the only one that a build retry overrides.
 -- hold_reason: that of a held letter. It is 'inspect' if another system has held the letter without a reason.
 -- own_disposition: the letter's disposition, unless that is a hold copied from a group.
 -- holding_group: the group whose hold applies.
@@ -55,6 +55,7 @@ LANGUAGE sql STABLE AS $$
            WHEN holder.group_id IS NOT NULL THEN 'group_held'
            WHEN hold.reason <> 'exhausted' THEN hold.reason
            WHEN warned.restriction IS NOT NULL THEN warned.restriction
+           WHEN l.repeat_count >= {{max_repeats}} THEN 'no_retries_left'
            WHEN own.disposition = {{Disposition.RETRY_NOW}} THEN hold.reason
            WHEN l.origin ? 'linked_tasks'
                 AND cardinality(deadletters_get_manual_links(l.dead_letter_id, p_policies)) > 0 THEN 'linked_task'
@@ -81,7 +82,10 @@ LANGUAGE sql STABLE AS $$
                        WHEN l.operator_disposition <> {{Disposition.HOLD_INDEFINITELY}} THEN 'inspect' END AS reason) hold
      CROSS JOIN LATERAL (
            SELECT CASE WHEN deadletters_may_have_warnings(l)
-                       THEN deadletters_get_warning_restriction(l.dead_letter_id, p_now) END AS restriction) warned
+                       THEN deadletters_get_warning_restriction(
+                            l.dead_letter_id, p_now,
+                            l.warnings IS NOT NULL AND deadletters_is_safe_to_repeat(l.dead_letter_id, p_policies))
+                  END AS restriction) warned
       LEFT JOIN LATERAL (
            SELECT g.group_id,
                   CASE WHEN covers.hold THEN g.held_at END AS held_at,
@@ -250,6 +254,7 @@ BEGIN
         SELECT d.dead_letter_id, d.recovery_status, d.operator_disposition, d.held_by_group, d.next_recovery_at, r.*, p.*,
                d.cause, d.last_event, d.current_item_id, d.recovery_attempts, d.hold_reason AS stored_hold_reason,
                d.decided_at > d.dead_lettered_at AS is_released_or_reopened,
+               deadletters_get_next_repeat_at(d.repeat_count, d.last_recovery_at) AS next_repeat_at,
                deadletters_is_outdated(d.error_fingerprint_version, d.fingerprint_checked_at, d.error_text)
                    OR r.restriction = 'awaits_group' AS awaits_group,
                CASE WHEN d.origin IS NOT NULL THEN d.destination IS NOT NULL
@@ -271,6 +276,7 @@ BEGIN
         is_exhausted := l.max_recoveries IS NOT NULL AND l.due_at IS NULL;
         recovery_status := l.recovery_status;
         next_recovery_at := CASE WHEN p_reschedule THEN l.due_at ELSE coalesce(l.next_recovery_at, l.due_at) END;
+        next_recovery_at := greatest(next_recovery_at, l.next_repeat_at);
 
         -- Copy the group's hold to an unresolved letter, or remove the copy of a hold that has ended.
         held_by_group := CASE WHEN l.held_by_group IS NOT NULL OR recovery_status IN (
@@ -286,6 +292,8 @@ BEGIN
             WHEN l.hold_reason IS NOT NULL THEN l.hold_reason
             WHEN NOT l.can_be_sent THEN 'unsupported'
             WHEN l.restriction IN ('in_flight', 'has_warnings') THEN l.restriction
+            WHEN l.restriction = 'no_retries_left'
+                THEN CASE WHEN l.is_released_or_reopened THEN 'no_retries_left' ELSE 'exhausted' END
             WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
             WHEN l.max_recoveries IS NULL AND l.cause = 'no_handler' AND l.is_opted_out IS NOT TRUE
                 THEN CASE WHEN l.recovery_attempts >= {{max_handler_recoveries}} THEN 'no_retries_left'
@@ -327,6 +335,11 @@ BEGIN
         waits_until := CASE WHEN decision IN ('scheduled', 'muted') THEN next_recovery_at END;
         IF decision = 'in_flight' THEN
             SELECT max(w.waits_until) INTO waits_until FROM deadletters_get_warnings(l.dead_letter_id, p_now) w;
+            -- Nothing announces the end of this wait either.
+            SELECT greatest(waits_until, l.due_at, l.next_repeat_at) INTO next_recovery_at
+              FROM deadletters_get_restriction(l.dead_letter_id, waits_until, p_policies) later
+             WHERE l.due_at IS NOT NULL
+               AND (later.restriction IN ('in_flight', 'has_warnings', 'no_retries_left', 'linked_task')) IS NOT TRUE;
         ELSIF recovery_status = {{RecoveryStatus.RECOVERING}} THEN
             SELECT p.decision, p.due_at INTO decision, waits_until FROM deadletters_get_progress(l.dead_letter_id, p_now) p;
         END IF;

@@ -27,6 +27,7 @@ END $$;
 
 -- Returns up to p_limit waiting items that may be sent as probes: those whose letter is first among the unresolved
 -- letters of its stream. Items that have never been sent come first, and then the one that was sent longest ago.
+-- A policy's run leaves out the letters whose next repeat is not due.
 --
 -- p_near: of the unsent items, prefer those closest to this position. If it is NULL, their order is random.
 -- p_prefer: an order that takes precedence, for sent and unsent items alike. It is '', 'longest_wait' or 'newest'. For
@@ -60,6 +61,8 @@ RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
               AND coalesce(deadletters_stream_position(earlier) < (l.source_row ->> 'position')::bigint,
                            earlier.first_dead_lettered_at < l.first_dead_lettered_at)
            OFFSET 0)
+       AND (deadletters_get_next_repeat_at(l.repeat_count, l.last_recovery_at) > statement_timestamp()
+            AND (SELECT r.kind <> 'manual' FROM deadletters_recovery_runs r WHERE r.run_id = p_run)) IS NOT TRUE
      LIMIT p_limit
 $$;
 
@@ -70,6 +73,7 @@ $$;
 --
 -- A probe returns with any error that may pass, because an outage often changes its error. Another item returns only
 -- with the same error. No item returns if its letter has since been sent by someone else, closed, or given a warning.
+-- In a policy's run, the warning of a task that is safe to repeat does not count, up to the limit of repeats.
 -- Nor does an operator's run take back a letter that has been triaged since, for example muted.
 --
 -- p_sent_before: leave the items that were sent since this time.
@@ -110,8 +114,11 @@ BEGIN
                   AND NOT EXISTS (
                       SELECT FROM deadletters_get_warnings(l.dead_letter_id) w
                        WHERE (w.warning_class = 'notice' OR w.since < greatest(i.sent_at, v_run.snapshot_at)
+                              OR w.warning_class = 'repeat' AND v_run.kind <> 'manual'
+                                 AND deadletters_is_safe_to_repeat(l.dead_letter_id)
                               OR p_allows_caught AND l.source_reason IN ('error_logged', 'failure_reported')
                                  AND w.code IN ('may_have_run', 'workflow')) IS NOT TRUE OR w.warning_class = 'wait')
+                  AND (v_run.kind = 'manual' OR l.repeat_count < {{max_repeats}})
                   AND l.hold_reason IS DISTINCT FROM 'inspect'  -- It may have done its work.
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
          CROSS JOIN LATERAL (

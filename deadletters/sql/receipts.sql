@@ -86,7 +86,7 @@ BEGIN
     UPDATE wh_dead_letters l SET next_recovery_at = NULL, row_version = l.row_version + 1
      WHERE l.dead_letter_id = ANY (v_letters)
        AND CASE WHEN l.recovery_status IN ({{RecoveryStatus.PENDING}}, {{RecoveryStatus.HELD}})
-                THEN deadletters_get_warning_restriction(l.dead_letter_id, p_now) IS NOT NULL END;
+                THEN EXISTS (SELECT FROM deadletters_get_warnings(l.dead_letter_id, p_now) w WHERE w.code = 'in_flight') END;
     IF v_redelivered IS NULL THEN
         RETURN 0;
     END IF;

@@ -100,6 +100,14 @@ BEGIN
     END IF;
 
     PERFORM deadletters_mark_recovering(v_sent, v_eligible, p_actor, p_kind, p_generation, p_now);
+    -- The scheduler has postponed these letters for their run, which now skips them.
+    IF v_checked @> '[{"rejection": "repeat_not_due"}]' THEN
+        UPDATE wh_dead_letters l SET next_recovery_at = deadletters_get_next_repeat_at(l.repeat_count, l.last_recovery_at)
+         WHERE l.dead_letter_id = ANY (ARRAY(
+               SELECT c.dead_letter_id FROM jsonb_to_recordset(v_checked) AS c(dead_letter_id uuid, rejection text)
+                WHERE c.rejection = 'repeat_not_due'))
+           AND (l.next_recovery_at IS NOT NULL) IS TRUE;
+    END IF;
     IF v_sources && '{connector, wh_outbox}' THEN
         PERFORM deadletters_issue_tokens(v_sent, p_now);
     END IF;
@@ -127,6 +135,8 @@ BEGIN
            CASE
            WHEN l.dead_letter_id IS NULL THEN 'gone'
            WHEN letter_check.rejection IS NOT NULL THEN letter_check.rejection
+           WHEN p_kind <> 'manual' AND deadletters_get_next_repeat_at(l.repeat_count, l.last_recovery_at) > p_now
+               THEN 'repeat_not_due'
            WHEN l.origin IS NOT NULL THEN CASE WHEN coalesce(l.destination, r.destination, '') = '' THEN 'no_destination' END
            WHEN l.source_table NOT IN ('wh_inbox', 'broker', 'wh_outbox', 'wh_perspective_events')
                THEN 'unsupported'
@@ -175,6 +185,8 @@ BEGIN
        SET recovery_status = {{RecoveryStatus.RECOVERING}}, last_event = 'send', recoveries_total = l.recoveries_total + 1,
            last_recovery_at = p_now,
            recovery_attempts = l.recovery_attempts + (l.dead_letter_id = ANY (v_counted))::integer,
+           repeat_count = l.repeat_count + (p_kind <> 'manual' AND (l.repeat_count > 0 OR l.warnings IS NOT NULL AND EXISTS (
+               SELECT FROM deadletters_get_warnings(l.dead_letter_id, p_now) w WHERE w.warning_class = 'repeat')))::integer,
            next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]

@@ -62,7 +62,7 @@ CREATE FUNCTION deadletters_get_automatic_rejection(
            WHEN r.restriction IN ('given_up', 'held', 'group_held') THEN 'held'
            WHEN p_has_changed THEN 'changed'
            WHEN r.hold_reason <> 'exhausted' OR r.hold_reason = 'exhausted' AND p_kind = 'schedule' THEN 'held'
-           WHEN r.restriction IN ('in_flight', 'has_warnings', 'linked_task') THEN r.restriction
+           WHEN r.restriction IN ('in_flight', 'has_warnings', 'no_retries_left', 'linked_task') THEN r.restriction
            WHEN r.restriction <> 'exhausted' THEN 'muted'
            WHEN NOT (p_disposition = {{Disposition.RETRY_NOW}}
                      OR p_kind <> 'schedule' AND EXISTS (

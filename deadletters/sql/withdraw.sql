@@ -32,8 +32,8 @@ $$;
 
 -- Withdraws the recoveries of deadletters_find_unsent, and returns the ids of their letters.
 --
--- Each letter gets back its hold, its automatic recovery and its build retry. A message that was waiting between two
--- attempts has used those, and stays in the letter's history.
+-- Each letter gets back its hold, its automatic recovery, its repeat and its build retry. A message that was waiting
+-- between two attempts has used those, and stays in the letter's history.
 --
 -- p_reason: the ItemReason with which their run items are skipped.
 -- Locks: streams, messages, then occurrences and items.
@@ -60,6 +60,9 @@ BEGIN
            recovery_attempts = greatest(l.recovery_attempts - (
                SELECT count(*) FROM deadletters_occurrences o
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count AND o.is_recovery_counted), 0),
+           repeat_count = l.repeat_count - (l.repeat_count > 0 AND EXISTS (
+               SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+                WHERE i.item_id = l.current_item_id AND r.kind <> 'manual' OFFSET 0))::integer,
            retried_on_generations = array_remove(l.retried_on_generations, (
                SELECT r.generation FROM deadletters_recovery_runs r
                 WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)))

@@ -21,7 +21,7 @@ WAITING_PLAN = Plan(wait_seconds=24 * 3600)
 _TIMES = {
     RecoveryRun: ("started_at", "restarted_at", "wait_ends_at", "waiting_since", "next_probe_at", "cleared_at"),
     RecoveryItem: ("created_at", "sent_at", "deadline_at", "delayed_until", "ended_at"),
-    DeadLetter: ("next_recovery_at", "decided_at"),
+    DeadLetter: ("next_recovery_at", "last_recovery_at", "decided_at"),
 }
 
 

@@ -231,7 +231,7 @@ def change_letter(
         each.check_reason(reason)
         values |= each.get_values()
     if find_refused_retries([letter], values):
-        message = _("The scheduler does not send a letter that has warnings. Read them, and recover it yourself:")
+        message = _("Retry now does not send a letter that has warnings. Read them, and recover it yourself:")
         text = " ".join([message, *map(mask_text, letter.get_warnings())])
         raise ValidationError({"action": ValidationError(text, code="has_warnings")})
     return save_values([letter], values, actor, reason).get(letter.pk, ChangeSet())
