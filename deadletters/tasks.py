@@ -31,7 +31,7 @@ from deadletters.models import (
     SourceWorker,
     SubjectDelta,
 )
-from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT
+from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT, HAS_UNPARSED_ERROR
 from deadletters.policies import apply
 from deadletters.recovery import builds, dispatcher, scheduler, timeouts
 from deadletters.reports import progress
@@ -101,6 +101,7 @@ def _has_ungrouped() -> Q:
     return (
         Q(Exists(GroupDelta.objects.all()))
         | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
+        | Q(Exists(DeadLetter.objects.filter(HAS_UNPARSED_ERROR)))
         | Q(Exists(refingerprint.select_unchecked()))
         | Q(Exists(SubjectDelta.objects.all()))
         | Q(Exists(FailureGroup.objects.filter(title="")))

@@ -35,6 +35,8 @@ CUSTOM_KEY = "error_fingerprint"
 
 MAX_TITLE_LENGTH = 120
 MAX_LOCATION_LENGTH = 200
+MAX_ERROR_NAME_LENGTH = 200
+"""Of an error class or code. The fields of `RecoveryPolicy` have the same limit."""
 
 _BROKER_KEYS = ("rabbitmq ", "sqs ")
 """Prefixes of the custom keys that connectors give to messages without an error. They name only a queue."""
@@ -53,6 +55,8 @@ class Fingerprint:
         default_pattern: The pattern if there is no error text.
         message: The first line of the message, not masked.
         location: The innermost application frame, or "" if there is none.
+        error_class: The masked, qualified name of the exception in the title, or "". Policies select it.
+        error_code: The masked code of that exception, or "".
     """
 
     value: str
@@ -62,6 +66,8 @@ class Fingerprint:
     default_pattern: str = ""
     message: str = ""
     location: str = ""
+    error_class: str = ""
+    error_code: str = ""
 
     @cached_property
     def pattern(self) -> str:
@@ -134,6 +140,7 @@ def compute_fingerprint(
     title = primary.type.rpartition(".")[2]
     if title and shown_codes and shown_codes[0] != title:
         title += f" [{primary.code or shown_codes[0]}]"
+    code = mask_source(hide(primary.code)) if primary.code else next(iter(shown_codes), "")
     return Fingerprint(
         value=custom_value or _hash("\n".join([*parts, *statements])),
         site=custom_value or _hash("\n".join(parts)),
@@ -141,6 +148,8 @@ def compute_fingerprint(
         title=(title or normalize_message(primary.message).text or _describe_cause(cause, reason))[:MAX_TITLE_LENGTH],
         message=primary.message,
         location=location[:MAX_LOCATION_LENGTH],
+        error_class=mask_source(primary.type)[:MAX_ERROR_NAME_LENGTH],
+        error_code=code.strip()[:MAX_ERROR_NAME_LENGTH],
     )
 
 

@@ -6,7 +6,7 @@ either step; see `awaits_group` in `sql/policies.sql`.
 
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -34,22 +34,32 @@ from deadletters.models import (
     Occurrence,
     RecoveryStatus,
 )
-from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT
+from deadletters.models.letters import HAS_OUTDATED_FINGERPRINT, HAS_UNPARSED_ERROR
 from deadletters.payloads.secrets import LazySecrets
 from deadletters.policies.decisions import apply_policies
 from deadletters.subjects import holds
+from queues.db import fetch_all, uuid_array
 
 BATCH_SIZE = 200
 REFINGERPRINT_SECONDS = 15
 CHECK_SECONDS = 5
+PARSE_SECONDS = 3
 UPGRADE_PERIOD = timedelta(days=30)
 """How long another failing line counts as a part of an upgraded group. New clients report some lines differently."""
+
+# A letter that was inserted without a schedule does not get one. One with warnings may have lost it by waiting.
+_AWAITING_ERROR_SQL = """
+SELECT l.dead_letter_id FROM wh_dead_letters l, deadletters_get_policy(l) p
+ WHERE l.dead_letter_id = ANY (%s::uuid[]) AND p.awaits_error
+   AND (l.next_recovery_at IS NOT NULL OR deadletters_may_have_warnings(l))
+"""
 
 
 def update_groups() -> None:
     """Refingerprint, then roll up. A version 1 letter that arrives in between gets its group on the next call."""
     try:
         refingerprint()
+        parse_errors()
     finally:
         rollup.roll_up(min_version=SQL_VERSION + 1)
     if check_new_fingerprints() and GroupDelta.objects.exists():
@@ -89,6 +99,38 @@ def refingerprint(limit: int = 50_000) -> int:
                 if time.monotonic() >= deadline:
                     return updated
     return updated
+
+
+def parse_errors(letter_ids: Sequence[UUID] | None = None) -> None:
+    """Store the error class and code of letters that SQL or an earlier release wrote, for up to `PARSE_SECONDS`.
+
+    Without `letter_ids`, closed letters are left out, because no policy applies to them.
+    """
+    deadline = time.monotonic() + PARSE_SECONDS
+    condition = HAS_UNPARSED_ERROR if letter_ids is None else Q(pk__in=letter_ids, error_class=None)
+    unparsed = _select_errors().filter(condition).order_by("-dead_lettered_at")
+    skipped: set[UUID] = set()
+    while letters := list(unparsed.exclude(pk__in=skipped)[:BATCH_SIZE]):
+        skipped |= _store_errors(dict(_compute_fingerprints(letters, deadline)))
+        if time.monotonic() >= deadline:
+            return
+
+
+@transaction.atomic
+def _store_errors(fingerprints: Mapping[DeadLetter, Fingerprint]) -> set[UUID]:
+    """Save parsed errors, and apply the policies that waited. Return the letters that were locked or had changed."""
+    letter_ids = {letter.pk for letter in fingerprints}
+    locked = DeadLetter.objects.filter(pk__in=letter_ids).select_for_update(skip_locked=True)
+    texts = dict(locked.values_list("pk", "error_text"))
+    waiting = [row.dead_letter_id for row in fetch_all(_AWAITING_ERROR_SQL, [uuid_array(list(texts))])]
+    by_error: defaultdict[tuple[str, str], list[UUID]] = defaultdict(list)
+    for letter, fingerprint in fingerprints.items():
+        if (letter.pk, letter.error_text) in texts.items():
+            by_error[fingerprint.error_class, fingerprint.error_code].append(letter.pk)
+    for (error_class, error_code), ids in by_error.items():
+        DeadLetter.objects.filter(pk__in=ids).update(error_class=error_class, error_code=error_code)
+    apply_policies(waiting)
+    return letter_ids.difference(*by_error.values())
 
 
 def select_unchecked() -> QuerySet[Any]:

@@ -289,6 +289,8 @@ def _serialize_failed(message: FailedMessage, load_secrets: Callable[[], Mapping
         "blocks_stream": message.blocks_stream,
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
+        "error_class": fingerprint.error_class,
+        "error_code": fingerprint.error_code,
     }
 
 
@@ -311,4 +313,6 @@ def _serialize_rejected(message: RejectedMessage) -> dict[str, Any]:
         "cause": str(Cause.UNREADABLE),
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
+        "error_class": fingerprint.error_class,
+        "error_code": fingerprint.error_code,
     }

@@ -57,6 +57,10 @@ class RecoveryStatus(models.IntegerChoices):
     REDELIVERED = 5, gettext_lazy("Redelivered (unconfirmed)")
 
 
+HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
+"""The letters that wait for `groups.refingerprint.parse_errors`."""
+
+
 class Disposition(models.IntegerChoices):
     """An operator's decision about a letter or group. It overrides the recovery policies."""
 
@@ -114,6 +118,7 @@ class DeadLetter(models.Model):
             tokens have this time for the messages of recoveries.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
+        error_class: With `error_code`, as in `errors.fingerprints.Fingerprint`. Both are None until they are parsed.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -175,6 +180,8 @@ class DeadLetter(models.Model):
     dequeued_at = models.DateTimeField(null=True, editable=False)
     warnings = models.JSONField(null=True, editable=False)
     reopened_at = models.DateTimeField(null=True, editable=False)
+    error_class = models.TextField(null=True, editable=False)
+    error_code = models.TextField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 
@@ -346,6 +353,7 @@ class DeadLetter(models.Model):
                 fields=["error_fingerprint_version", "error_fingerprint"],
                 condition=HAS_OUTDATED_FINGERPRINT,
             ),
+            models.Index(name="wh_dead_letters_unparsed", fields=["-dead_lettered_at"], condition=HAS_UNPARSED_ERROR),
         ]
 
     def __str__(self) -> str:

@@ -23,7 +23,7 @@ class ExhaustedAction(models.TextChoices):
 
 
 class RecoveryPolicy(models.Model):
-    """The automatic recovery rule for the letters of a source, message type, cause and failure reason.
+    """The automatic recovery rule for the letters of a source, message type, error, cause and failure reason.
 
     An empty field matches every letter. `deadletters_evaluate_policy` in `sql/policies.sql` chooses among the policies
     that match. The defaults are created once and can be edited in the admin.
@@ -35,6 +35,9 @@ class RecoveryPolicy(models.Model):
     source = models.CharField(max_length=200, blank=True, default="", db_default="")
     # A pattern in which `*` is the only wildcard.
     message_type = models.CharField(max_length=500, blank=True, default="", db_default="")
+    # Both must equal the letter's.
+    error_class = models.CharField(max_length=200, blank=True, default="", db_default="")
+    error_code = models.CharField(max_length=200, blank=True, default="", db_default="")
     cause = models.CharField(max_length=20, blank=True, choices=[(c.value, c.value.replace("_", " ")) for c in Cause])
     failure_reason = models.IntegerField(
         choices=[(r.value, r.name.replace("_", " ").lower()) for r in FailureReason], null=True, blank=True
@@ -55,7 +58,7 @@ class RecoveryPolicy(models.Model):
         constraints = [
             models.UniqueConstraint(
                 name="deadletters_recovery_policies_unique",
-                fields=["cause", "failure_reason", "source", "message_type"],
+                fields=["cause", "failure_reason", "source", "message_type", "error_class", "error_code"],
                 nulls_distinct=False,
             ),
             # Otherwise one policy would opt in terminal errors, messages that crash workers and imported letters.

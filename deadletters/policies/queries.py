@@ -20,7 +20,7 @@ SCAN_FACTOR = 10
 
 
 class PolicyScope(NamedTuple):
-    """The fields of a `RecoveryPolicy` that select its letters. An empty value matches every letter."""
+    """The fields of a `RecoveryPolicy` that narrow a scan for its letters. An empty value matches every letter."""
 
     source: str = ""
     message_type: str = ""
@@ -29,6 +29,8 @@ class PolicyScope(NamedTuple):
 
     @classmethod
     def of(cls, row: RecoveryPolicy | PolicyUpdateJob) -> "PolicyScope":
+        if isinstance(row, RecoveryPolicy) and row.is_safe_to_repeat:  # The declaration is about the whole task.
+            return cls(row.source, row.message_type)
         return cls(row.source, row.message_type, row.cause or "", row.failure_reason)
 
 

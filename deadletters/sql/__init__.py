@@ -10,6 +10,7 @@ from pathlib import Path
 from psycopg.sql import Literal
 
 from deadletters import lifecycle
+from deadletters.common.failures.reasons import LOST_WORKER_REASONS
 from deadletters.models import Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.subjects import RULE_POSITION
@@ -70,6 +71,7 @@ CONSTANTS = {
     "erased": ERASED,
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
+    "lost_worker_reasons": _render_values(LOST_WORKER_REASONS),
     "transitions": _render_rows(
         (row.event, status, row.to_status) for row in lifecycle.TRANSITIONS for status in row.from_statuses
     ),

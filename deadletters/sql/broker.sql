@@ -1,8 +1,8 @@
 -- Creates letters with the source `broker` for messages that the inbox rejected on receipt.
 --
 -- p_letters: array of {dead_letter_id, source_id, stream_id, message_type, destination, event_data, metadata,
---     failure_reason, error_text, failure_detail, cause, fingerprint, fingerprint_version}. event_data and metadata
---     are JSON text.
+--     failure_reason, error_text, failure_detail, cause, fingerprint, fingerprint_version, error_class, error_code}.
+--     event_data and metadata are JSON text.
 -- p_bodies: the exact bytes of each message, in the same order.
 -- Returns the number of letters created. A message that already has a letter is ignored.
 CREATE FUNCTION deadletters_store_broker_letters(
@@ -17,18 +17,18 @@ BEGIN
                dead_letter_id, source_table, source_id, stream_id, message_type, destination, envelope, metadata,
                envelope_raw, envelope_bytes, failure_reason, error_text, error_line, failure_detail, cause, attempts_when_dlq,
                delays_when_dlq, dead_lettered_at, first_dead_lettered_at, dead_lettered_by, generation,
-               error_fingerprint, error_fingerprint_version)
+               error_fingerprint, error_fingerprint_version, error_class, error_code)
         SELECT n.dead_letter_id, 'broker', n.source_id, n.stream_id, n.message_type, n.destination,
                jsonb_build_object('event_data', n.event_data::jsonb, 'metadata', n.metadata::jsonb),
                n.metadata::jsonb, p_bodies[n.number], octet_length(p_bodies[n.number]), n.failure_reason,
                n.error_text, deadletters_error_line(n.error_text), n.failure_detail, n.cause, 0, 0, p_now, p_now,
-               p_instance_id, p_generation, n.fingerprint, n.fingerprint_version
+               p_instance_id, p_generation, n.fingerprint, n.fingerprint_version, n.error_class, n.error_code
           FROM ROWS FROM (jsonb_to_recordset(p_letters) AS (
                dead_letter_id uuid, source_id uuid, stream_id uuid, message_type text, destination text,
                event_data text, metadata text, failure_reason integer, error_text text, cause text, fingerprint text,
-               fingerprint_version smallint, failure_detail jsonb)) WITH ORDINALITY AS n(
+               fingerprint_version smallint, failure_detail jsonb, error_class text, error_code text)) WITH ORDINALITY AS n(
                dead_letter_id, source_id, stream_id, message_type, destination, event_data, metadata, failure_reason,
-               error_text, cause, fingerprint, fingerprint_version, failure_detail, number)
+               error_text, cause, fingerprint, fingerprint_version, failure_detail, error_class, error_code, number)
          ORDER BY n.number
         ON CONFLICT (source_id, source_table) DO NOTHING
         RETURNING l.dead_letter_id, true AS is_new, l.failure_detail

@@ -30,8 +30,7 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
        AND NOT l.retried_on_generations @> ARRAY[p_build]
        AND NOT EXISTS (SELECT FROM deadletters_occurrences e
                         WHERE e.dead_letter_id = l.dead_letter_id AND e.generation = p_build)
-       AND (fix.applies OR EXISTS (SELECT FROM deadletters_evaluate_policy(
-               l.dead_letter_id, l.source_table, l.message_type, l.cause, l.failure_reason, 0, NULL) p WHERE p.is_automatic))
+       AND (fix.applies OR EXISTS (SELECT FROM deadletters_get_policy(l) p WHERE p.is_automatic))
        AND EXISTS (
            SELECT FROM deadletters_generations b
             WHERE b.build = p_build AND b.source = p_source AND p_source IN ('', l.source_table)

@@ -53,3 +53,15 @@ END $$;
 CREATE TRIGGER deadletters_set_fingerprint BEFORE INSERT OR UPDATE ON wh_dead_letters
     FOR EACH ROW WHEN (NEW.error_fingerprint IS NULL OR NEW.error_fingerprint_version IS NULL)
     EXECUTE FUNCTION deadletters_set_fingerprint();
+
+-- Has an error parsed again if other SQL replaces its text. A new occurrence comes with its own class and code, or NULL.
+CREATE FUNCTION deadletters_reset_error() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.error_class := NULL;
+    NEW.error_code := NULL;
+    RETURN NEW;
+END $$;
+CREATE TRIGGER deadletters_reset_error BEFORE UPDATE OF error_text ON wh_dead_letters
+    FOR EACH ROW WHEN (NEW.occurrence_count = OLD.occurrence_count AND NEW.error_class = OLD.error_class
+                       AND NEW.error_code = OLD.error_code AND NEW.error_text IS DISTINCT FROM OLD.error_text)
+    EXECUTE FUNCTION deadletters_reset_error();

@@ -81,7 +81,7 @@ BEGIN
     RETURN (SELECT to_jsonb(array_agg(completed)) FROM (
         SELECT DISTINCT ON (m.source_id)
                m.source_id, m.failure_reason, m.source_reason, m.last_reported_error, m.fingerprint, m.fingerprint_version,
-               coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS attempts,
+               coalesce(m.cause, 'operator') AS cause, coalesce(m.attempts, w.attempts) AS attempts, m.error_class, m.error_code,
                CASE WHEN m.include_stored_error THEN deadletters_join_errors(m.error_text, w.error)
                     ELSE m.error_text END AS error_text,
                coalesce(m.failure_detail, CASE WHEN m.include_stored_error THEN w.failure_detail END) AS failure_detail,
@@ -92,7 +92,7 @@ BEGIN
           FROM jsonb_to_recordset(p_moves) AS m(
                dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
                cause text, last_reported_error text, attempts integer, fingerprint text, fingerprint_version smallint,
-               include_stored_error boolean, source_reason text)
+               include_stored_error boolean, source_reason text, error_class text, error_code text)
          CROSS JOIN LATERAL (
                SELECT g.*, {{message_type}} AS letter_type FROM {{work}} g{{from_event}}
                 WHERE g.{{id}} = m.source_id LIMIT 1) w
@@ -117,16 +117,16 @@ BEGIN
            envelope, metadata, envelope_raw, envelope_bytes, source_row, cycle, delays_when_dlq,
            failure_reason, error_text, error_line, failure_detail, cause, attempts_when_dlq,
            error_fingerprint, error_fingerprint_version, dead_lettered_at, first_dead_lettered_at, dead_lettered_by,
-           generation, source_reason, next_recovery_at)
+           generation, source_reason, next_recovery_at, error_class, error_code)
     SELECT m.dead_letter_id, '{{work}}', m.source_id, g.stream_id, {{message_type}}, {{destination}}, {{perspective_name}},
            {{envelope}}, {{metadata}}, {{envelope_raw}}, g.envelope_bytes, {{snapshot}}, g.cycle, g.delays,
            m.failure_reason, m.error_text, deadletters_error_line(m.error_text), m.failure_detail, m.cause, m.attempts,
            m.fingerprint, m.fingerprint_version, p_now, p_now, p_instance_id,
-           p_generation, m.source_reason, (v_due_times ->> m.dead_letter_id::text)::timestamptz
+           p_generation, m.source_reason, (v_due_times ->> m.dead_letter_id::text)::timestamptz, m.error_class, m.error_code
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, is_new boolean, source_id uuid, failure_reason integer, error_text text,
            failure_detail jsonb, cause text, attempts integer, fingerprint text, fingerprint_version smallint,
-           source_reason text)
+           source_reason text, error_class text, error_code text)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
      WHERE m.is_new;
 END $$;
@@ -152,7 +152,7 @@ BEGIN
                       {{snapshot}} || CASE WHEN g.recovery_item_id IS NULL THEN '{}'
                                            ELSE jsonb_build_object('max_attempts', l.source_row -> 'max_attempts') END),
            failure_reason = m.failure_reason, error_text = m.error_text, error_line = deadletters_error_line(m.error_text),
-           source_reason = m.source_reason,
+           source_reason = m.source_reason, error_class = m.error_class, error_code = m.error_code,
            failure_detail = m.failure_detail, cause = m.cause, attempts_when_dlq = m.attempts, delays_when_dlq = g.delays,
            error_fingerprint = m.fingerprint, error_fingerprint_version = m.fingerprint_version,
            fingerprint_checked_at = NULL, cycle = g.cycle, dead_lettered_by = p_instance_id,
@@ -169,7 +169,7 @@ BEGIN
       FROM jsonb_to_recordset(p_moves) AS m(
            dead_letter_id uuid, source_id uuid, failure_reason integer, error_text text, failure_detail jsonb,
            cause text, attempts integer, fingerprint text, fingerprint_version smallint,
-           source_reason text)
+           source_reason text, error_class text, error_code text)
      CROSS JOIN LATERAL (SELECT * FROM {{work}} w WHERE w.{{id}} = m.source_id LIMIT 1) g{{from_event}}
      WHERE l.dead_letter_id = ANY (v_letters) AND l.dead_letter_id = m.dead_letter_id;
     GET DIAGNOSTICS v_count = ROW_COUNT;
@@ -225,7 +225,7 @@ END $$;
 --
 -- p_moves: array of objects with these keys:
 --     source_id, failure_reason, error_text, failure_detail, cause, last_reported_error, fingerprint,
---     fingerprint_version, source_reason: the message and its failure.
+--     fingerprint_version, source_reason, error_class, error_code: the message and its failure.
 --     summary: the error without its traceback, in case it becomes the refusal of an imported letter.
 --     dead_letter_id: the id for a new letter. Another is generated if it is in use.
 --     attempts: the total number of attempts. Defaults to the row's.

@@ -21,6 +21,8 @@ $$;
 
 -- Returns the names of a letter's linked tasks that no policy would recover, had they failed as the letter did. The
 -- name '*' could be any task, so no type may have a manual policy. See connectors/celery/task_messages.py. Takes no locks.
+--
+-- A linked task has raised no error, so a policy that selects one counts only if it declares the task safe to repeat.
 CREATE FUNCTION deadletters_get_manual_links(p_letter uuid, p_policies jsonb DEFAULT NULL) RETURNS text[]
 LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
@@ -32,8 +34,12 @@ BEGIN
                         SELECT p.message_type FROM deadletters_get_policies(p_policies) p WHERE link ->> 0 = '*') t(name)
          WHERE l.dead_letter_id = p_letter AND NOT EXISTS (
                SELECT FROM deadletters_evaluate_policy(
-                      NULL, l.source_table, t.name, l.cause, l.failure_reason, 0, NULL, p_policies) p
+                      NULL, l.source_table, t.name, l.cause, l.failure_reason, NULL, '', '', 0, NULL, p_policies) p
                 WHERE p.max_recoveries > 0)
+           AND NOT EXISTS (
+               SELECT FROM deadletters_get_policies(p_policies) p
+                WHERE p.is_safe_to_repeat AND p.max_recoveries > 0 AND p.message_type = t.name
+                  AND deadletters_matches_source(l.source_table, p.source))
          ORDER BY 1);
 END $$;
 
@@ -141,42 +147,64 @@ $$;
 
 -- Returns a letter's policy and what that policy alone asks for, or no row if no policy matches. Takes no locks.
 --
--- Of the matching policies, the most specific applies: by message type, then source, then cause, then reason. An
--- automatic policy overrides a manual one only from within its source and pattern, so that "shop.*" does not opt in
--- what "*.charge" has opted out. A missing cause is inferred from the reason.
+-- Of the matching policies, the most specific applies: by message type, then source, error class, error code, cause and
+-- reason. An automatic policy overrides a manual one only from within its source, pattern and error, so that "shop.*"
+-- does not opt in what "*.charge" or "CardDeclined" has opted out. A missing cause is inferred from the reason.
+--
+-- If the task's worker was lost, a policy that declares the task safe to repeat matches whatever error and reason it
+-- selects. It gives way to a manual policy that selects that error or reason, or the exact task. Any other
+-- automatic policy overrides a manual one for that reason only if it names the reason too.
 --
 -- The cooldown doubles with each of the p_attempts earlier recoveries, up to one day. A policy that waits for a canary
 -- has probes instead of a cooldown.
 --
 -- p_policies: rows to use instead of those in deadletters_recovery_policies, as a JSON array.
--- is_opted_out: the policy is manual, and names a source or a message type.
+-- p_class, p_code: '' if the error has none, and NULL if it has not been parsed.
+-- awaits_error: the choice depends on an unparsed error. The letter then has no policy, and counts as opted out.
+-- is_opted_out: the policy is manual, and names a source, a message type or an error.
 -- max_recoveries: NULL if the policy is manual.
 -- cooldown_seconds, due_at: the cooldown and its end, or NULL if the policy is manual or the recoveries are exhausted.
 CREATE FUNCTION deadletters_evaluate_policy(
-    p_letter uuid, p_source text, p_type text, p_cause text, p_reason integer, p_attempts integer,
-    p_failed_at timestamptz, p_policies jsonb DEFAULT NULL
+    p_letter uuid, p_source text, p_type text, p_cause text, p_reason integer, p_source_reason text, p_class text,
+    p_code text, p_attempts integer, p_failed_at timestamptz, p_policies jsonb DEFAULT NULL
 ) RETURNS TABLE (
     policy_id bigint, is_automatic boolean, is_opted_out boolean, max_recoveries integer, exhausted_action text,
-    cooldown_seconds float8, due_at timestamptz
+    cooldown_seconds float8, due_at timestamptz, awaits_error boolean
 ) LANGUAGE sql STABLE AS $$
     WITH matches AS MATERIALIZED (
-        SELECT * FROM deadletters_get_policies(p_policies) p
+        SELECT * FROM (
+               SELECT p.*,
+                      p.error_class IN ('', p_class) AND p.error_code IN ('', p_code)
+                          AND (p.failure_reason = p_reason OR p.failure_reason IS NULL) IS TRUE AS selects_failure,
+                      (p_source_reason IN ({{lost_worker_reasons}})) IS TRUE AS is_lost
+                 FROM deadletters_get_policies(p_policies) p) p
          WHERE p.cause IN ('', coalesce(nullif(p_cause, ''), CASE p_reason WHEN {{FailureReason.LEASE_EXPIRED}}
                                                              THEN 'worker_lost' ELSE 'attempts_exhausted' END))
-           AND (p.failure_reason = p_reason OR p.failure_reason IS NULL)
+           AND (p.selects_failure IS NOT FALSE OR p.is_safe_to_repeat AND p.is_lost)
            AND deadletters_matches_source(p_source, p.source) AND deadletters_matches_type(p_type, p.message_type)
     )
-    SELECT p.id, p.is_automatic, NOT p.is_automatic AND (p.source <> '' OR p.message_type <> ''),
+    SELECT NULL::bigint, false, true, NULL::integer, NULL::text, NULL::float8, NULL::timestamptz, true
+     WHERE EXISTS (SELECT FROM matches WHERE selects_failure IS NULL)
+    UNION ALL
+    SELECT p.id, p.is_automatic, NOT p.is_automatic AND concat(p.source, p.message_type, p.error_class, p.error_code) <> '',
            CASE WHEN p.is_automatic THEN p.max_recoveries END, p.exhausted_action,
-           cooldown.seconds, deadletters_get_due_at(p_letter, p_failed_at, cooldown.seconds)
+           cooldown.seconds, deadletters_get_due_at(p_letter, p_failed_at, cooldown.seconds), false
       FROM (SELECT * FROM matches p
-             WHERE NOT p.is_automatic OR NOT EXISTS (
+             WHERE NOT EXISTS (SELECT FROM matches WHERE selects_failure IS NULL) AND (NOT p.is_automatic OR NOT EXISTS (
                    -- A pattern lies within another if, read as a type, it matches the other.
                    SELECT FROM matches manual
-                    WHERE NOT manual.is_automatic AND NOT (deadletters_matches_source(p.source, manual.source)
-                          AND deadletters_matches_type(p.message_type, manual.message_type)))
+                    WHERE NOT manual.is_automatic AND NOT (
+                          deadletters_matches_source(p.source, manual.source)
+                          AND deadletters_matches_type(p.message_type, manual.message_type)
+                          AND CASE WHEN p.selects_failure
+                                   THEN manual.error_class IN ('', p.error_class) AND manual.error_code IN ('', p.error_code)
+                                        AND (NOT p.is_lost OR manual.failure_reason IS NULL OR p.failure_reason IS NOT NULL)
+                                   ELSE concat(manual.error_class, manual.error_code, manual.failure_reason) = ''
+                                        AND manual.message_type <> p_type END)))
              ORDER BY length(replace(p.message_type, '*', '')) DESC, p.message_type <> p_type, p.source = '',
-                      p.cause = '', p.failure_reason IS NULL, p.is_automatic, p.id
+                      p.error_class = '' OR NOT p.selects_failure, p.error_code = '' OR NOT p.selects_failure, p.cause = '',
+                      p.failure_reason IS NULL OR NOT p.selects_failure, p.is_automatic,
+                      NOT p.is_safe_to_repeat, NOT p.selects_failure, p.id
              LIMIT 1) p
      CROSS JOIN LATERAL (
            SELECT CASE WHEN NOT p.is_automatic OR p_attempts >= p.max_recoveries THEN NULL
@@ -185,37 +213,53 @@ CREATE FUNCTION deadletters_evaluate_policy(
                   END AS seconds) cooldown
 $$;
 
+-- Calls deadletters_evaluate_policy for a stored letter, without regard to its earlier recoveries. Takes no locks.
+CREATE FUNCTION deadletters_get_policy(p_letter wh_dead_letters)
+RETURNS TABLE (is_automatic boolean, is_opted_out boolean, max_recoveries integer, awaits_error boolean)
+LANGUAGE sql STABLE AS $$
+    SELECT p.is_automatic, p.is_opted_out, p.max_recoveries, p.awaits_error
+      FROM deadletters_evaluate_policy(
+           NULL, p_letter.source_table, p_letter.message_type, p_letter.cause, p_letter.failure_reason,
+           p_letter.source_reason, p_letter.error_class, p_letter.error_code, 0, NULL) p
+$$;
+
 -- Returns {letter id: due_at} for the new letters of a batch, evaluating the policies once for each kind of failure.
 -- With these times in place, deadletters_apply_policies does not have to write most letters a second time.
 --
--- p_letters: array of {dead_letter_id, is_new, message_type, cause, failure_reason}.
+-- p_letters: array of {dead_letter_id, is_new, message_type, cause, failure_reason, source_reason, error_class, error_code}.
 -- p_cause: the cause of all the letters, instead of their own. Takes no locks.
 CREATE FUNCTION deadletters_get_first_due_times(p_source text, p_letters jsonb, p_now timestamptz, p_cause text DEFAULT NULL)
 RETURNS jsonb LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN (
         SELECT jsonb_object_agg(letter.id, deadletters_get_due_at(letter.id, p_now, p.cooldown_seconds))
-          FROM (SELECT l.message_type, l.cause, l.failure_reason, array_agg(l.dead_letter_id) AS ids
+          FROM (SELECT l.message_type, l.cause, l.failure_reason, l.source_reason, l.error_class, l.error_code,
+                       array_agg(l.dead_letter_id) AS ids
                   FROM jsonb_to_recordset(p_letters) AS l(
-                       dead_letter_id uuid, is_new boolean, message_type text, cause text, failure_reason integer)
-                 WHERE l.is_new GROUP BY 1, 2, 3) kind
+                       dead_letter_id uuid, is_new boolean, message_type text, cause text, failure_reason integer,
+                       source_reason text, error_class text, error_code text)
+                 WHERE l.is_new GROUP BY 1, 2, 3, 4, 5, 6) kind
          CROSS JOIN LATERAL (
                SELECT p.cooldown_seconds FROM deadletters_evaluate_policy(
-                      NULL, p_source, kind.message_type, coalesce(p_cause, kind.cause), kind.failure_reason, 0, NULL) p
+                      NULL, p_source, kind.message_type, coalesce(p_cause, kind.cause), kind.failure_reason,
+                      kind.source_reason, kind.error_class, kind.error_code, 0, NULL) p
                 WHERE p.cooldown_seconds IS NOT NULL LIMIT 1) p
          CROSS JOIN LATERAL unnest(kind.ids) AS letter(id));
 END $$;
 
 -- Returns true if the policies let a letter be sent without an operator: its policy is automatic, or it had no handler
 -- and has not been opted out. Cooldowns, limits and deadletters_get_restriction are not checked. Takes no locks.
-CREATE FUNCTION deadletters_is_automatic(p_letter uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
+--
+-- p_needs_recoveries: a policy that allows no recoveries at all does not count.
+CREATE FUNCTION deadletters_is_automatic(p_letter uuid, p_needs_recoveries boolean DEFAULT false)
+RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (
         SELECT FROM wh_dead_letters l
-          LEFT JOIN LATERAL deadletters_evaluate_policy(
-               l.dead_letter_id, l.source_table, l.message_type, l.cause, l.failure_reason, 0, NULL) p ON true
+          LEFT JOIN LATERAL deadletters_get_policy(l) p ON true
          WHERE l.dead_letter_id = p_letter AND (l.origin IS NULL OR l.cause = 'imported')
-           AND (p.is_automatic OR l.cause = 'no_handler' AND p.is_opted_out IS NOT TRUE));
+           AND (p.is_automatic AND (p.max_recoveries > 0 OR NOT p_needs_recoveries)
+                OR l.cause = 'no_handler' AND p.is_opted_out IS NOT TRUE));
 END $$;
 
 -- Returns true if an item has been sent by an unfinished run that waits for its canary. Takes no locks.
@@ -258,7 +302,8 @@ BEGIN
          CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = requested.id LIMIT 1) d
          CROSS JOIN LATERAL deadletters_get_restriction(d.dead_letter_id, p_now, p_policies) r
           LEFT JOIN LATERAL deadletters_evaluate_policy(
-               d.dead_letter_id, d.source_table, d.message_type, d.cause, d.failure_reason, d.recovery_attempts,
+               d.dead_letter_id, d.source_table, d.message_type, d.cause, d.failure_reason, d.source_reason,
+               d.error_class, d.error_code, d.recovery_attempts,
                -- The cooldown starts with the import, so that an old backlog is not sent back at once.
                greatest(d.dead_lettered_at, (d.origin ->> 'imported_at')::timestamptz,
                         CASE d.last_event WHEN 'withdraw' THEN d.last_recovery_at END), p_policies) p
@@ -287,6 +332,7 @@ BEGIN
             WHEN NOT l.can_be_sent THEN 'unsupported'
             WHEN l.restriction IN ('in_flight', 'has_warnings') THEN l.restriction
             WHEN l.own_disposition = {{Disposition.RETRY_NOW}} THEN 'requested'
+            WHEN l.awaits_error THEN 'awaits_group'
             WHEN l.max_recoveries IS NULL AND l.cause = 'no_handler' AND l.is_opted_out IS NOT TRUE
                 THEN CASE WHEN l.recovery_attempts >= {{max_handler_recoveries}} THEN 'no_retries_left'
                           ELSE coalesce(nullif(l.restriction, 'awaits_group'), 'awaits_handler') END

@@ -68,7 +68,7 @@ CREATE FUNCTION deadletters_get_automatic_rejection(
                      OR p_kind <> 'schedule' AND EXISTS (
                         SELECT FROM deadletters_failure_groups g
                          WHERE g.group_id = p_group AND g.fixed_in_generation = p_generation)
-                     OR deadletters_is_automatic(p_letter)) THEN 'manual_policy'
+                     OR deadletters_is_automatic(p_letter, p_kind = 'schedule')) THEN 'manual_policy'
            END
       FROM deadletters_get_restriction(p_letter, p_now) r
 $$;

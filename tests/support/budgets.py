@@ -23,6 +23,7 @@ _BUDGETS = (
     "deadletters.erasure.services.REQUEST_SECONDS",
     "deadletters.groups.queries.message_types.SEARCH_SECONDS",
     "deadletters.groups.refingerprint.CHECK_SECONDS",
+    "deadletters.groups.refingerprint.PARSE_SECONDS",
     "deadletters.groups.refingerprint.REFINGERPRINT_SECONDS",
     "deadletters.groups.rollup.DESCRIBE_SECONDS",
     "deadletters.letters.queries.rows.MASKING_SECONDS",

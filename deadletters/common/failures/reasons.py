@@ -70,3 +70,5 @@ class SourceReason(StrEnum):
 
 SOURCE_REASONS = {str(reason): reason for reason in SourceReason}
 DEATH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)
+LOST_WORKER_REASONS = (SourceReason.WORKER_LOST, SourceReason.TASK_INTERRUPTED, SourceReason.WORKER_DIED)
+"""The task's process or worker was killed or shut down. A time limit or a crash loop is the task's own failure."""

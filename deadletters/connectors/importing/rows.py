@@ -218,6 +218,8 @@ class RowBuilder:
             "attempts": min(max(message.attempts, 0), _MAX_INTEGER),
             "fingerprint": fingerprint.value,
             "fingerprint_version": fingerprint.version,
+            "error_class": fingerprint.error_class,
+            "error_code": fingerprint.error_code,
         }
 
     def get_type(self, message: ImportedMessage) -> str:

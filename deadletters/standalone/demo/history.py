@@ -376,6 +376,8 @@ def _dead_letter(
         "attempts": attempts,
         "fingerprint": fingerprint.value,
         "fingerprint_version": fingerprint.version,
+        "error_class": fingerprint.error_class,
+        "error_code": fingerprint.error_code,
     }
     letter_id: UUID = fetch_value(
         "SELECT dead_letter_id FROM deadletters_move_batch(%s, %s, NULL, %s, p_now => %s)",
