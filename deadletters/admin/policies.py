@@ -1,7 +1,7 @@
 """Admins for settings: recovery policies, pauses and legal holds."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -18,26 +18,40 @@ from django.utils import timezone
 from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
-from deadletters.admin.policy_terms import describe_policy, describe_reason, get_reason_labels
+from deadletters.admin.policy_checks import find_doubt, format_error
+from deadletters.admin.policy_terms import REPEAT_LIMIT, describe_policy, describe_reason, get_reason_labels
 from deadletters.admin.prefill import PrefilledAdmin
 from deadletters.core import permissions
+from deadletters.core.digests import get_digest
 from deadletters.core.exceptions import add_service_error
 from deadletters.core.rights import describe_sources
+from deadletters.groups.refingerprint import parse_errors
 from deadletters.models import DeadLetter, ExhaustedAction, LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
-from deadletters.policies.queries import PolicyScope
+from deadletters.payloads.secrets import hide_secrets
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from deadletters.recovery import probes
+from queues.admin.base import MAX_LINE
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.sources import BROKER, INBOX, SOURCES
+from queues.masking.text import mask_and_truncate, mask_text
 from queues.models import SourcePause
 
 SIMULATE = "_simulate"
 """Name of the "Simulate" submit button."""
+CONFIRM = "_confirm"
+"""Name of the checkbox that saves a policy although it may match nothing."""
+NIGHT_OF_COOLDOWNS = {"max_recoveries": 8, "cooldown_seconds": 300}
+"""For a source that cannot be probed. These recoveries span 10 to 21 hours."""
+
+_CLASS_NAME = re.compile(r"[\w$+`<>]+(?:(?:\.|::)[\w$+`<>]+)*")
 
 
 class PolicyForm(OptimisticLockForm):
-    """On "Simulate", computes the effect on existing letters and reports itself invalid, so nothing is saved."""
+    """On "Simulate", computes the effect on existing letters and reports itself invalid, so nothing is saved.
+
+    It is also invalid, without errors, until the user confirms a `doubt` that the policy matches anything.
+    """
 
     source = forms.ChoiceField(
         required=False,
@@ -46,6 +60,7 @@ class PolicyForm(OptimisticLockForm):
     )
 
     simulation: Simulation | None = None
+    doubt = ""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -74,10 +89,44 @@ class PolicyForm(OptimisticLockForm):
         pattern = re.sub(r"\*+", "*", self.cleaned_data["message_type"])
         return "" if pattern == "*" else pattern
 
+    def clean_error_class(self) -> str:
+        name: str = self.cleaned_data["error_class"].removeprefix("builtins.")
+        if name and not _CLASS_NAME.fullmatch(name):
+            message = "No letter would match. Enter one class, without a pattern, a code or a message."
+            raise ValidationError(message, code="no_match")
+        return name
+
     def clean(self) -> None:
         super().clean()
-        if self.errors.keys() & {"source", "message_type", "cause"} or "cause" not in self.cleaned_data:
+        if self.cleaned_data.get("is_safe_to_repeat") and (refusal := self._refuse_declaration()):
+            self.add_error("is_safe_to_repeat", refusal)
+        if self.errors.keys() & set(RecoveryPolicy.SELECTORS) or "cause" not in self.cleaned_data:
             return
+        self._check_scope()
+        if not self.cleaned_data["is_automatic"]:
+            return
+        if self.cleaned_data["error_class"].endswith("ExceptionGroup"):
+            message = "An exception group can contain any error. To recover every error, leave this field empty."
+            self.add_error("error_class", ValidationError(message, code="exception_group"))
+        if self.cleaned_data["waits_for_canary"]:
+            self._check_probes(self.cleaned_data["source"])
+
+    def _refuse_declaration(self) -> ValidationError | None:
+        cleaned = self.cleaned_data
+        scope = RecoveryPolicy(source=cleaned.get("source", ""), message_type=cleaned.get("message_type", ""))
+        if not scope.names_one_task:
+            message = "Only one task can be declared. Choose its source, and enter its exact name without “*”."
+            return ValidationError(message, code="not_one_task")
+        if not cleaned["is_automatic"] or cleaned.get("max_recoveries") == 0:
+            message = "Only an automatic policy that allows a recovery can repeat a task. Uncheck this, or allow one."
+            return ValidationError(message, code="not_automatic")
+        is_moved = self.instance.is_safe_to_repeat and {"source", "message_type"}.intersection(self.changed_data)
+        if is_moved or "_saveasnew" in self.data:
+            message = "A declaration does not pass to another task, source or policy. Save without it, then declare."
+            return ValidationError(message, code="carried_over")
+        return None
+
+    def _check_scope(self) -> None:
         source, cause = self.cleaned_data["source"], self.cleaned_data["cause"]
         if source and source not in SOURCES:
             self._check_reason(source)
@@ -89,16 +138,15 @@ class PolicyForm(OptimisticLockForm):
                 " for a connector or a remote source, and usually “attempts exhausted” for a queue."
             )
             self.add_error("cause", ValidationError(message, code="required"))
-        elif not (cause or source or self.cleaned_data["message_type"]):
-            self.add_error("cause", ValidationError("Enter a source, a message type or a cause.", code="required"))
+        elif not any(self.cleaned_data[name] for name in RecoveryPolicy.SELECTORS if name != "failure_reason"):
+            message = "Enter a source, a message type, an error or a cause."
+            self.add_error("cause", ValidationError(message, code="required"))
         elif source and cause and (source in SOURCES) == (cause == Cause.IMPORTED):
             message = (
                 "No letter would match. The letters of connectors and remote sources have the cause “imported”, and"
                 " those of queues have the other causes."
             )
             self.add_error("cause", ValidationError(message, code="no_match"))
-        if self.cleaned_data["waits_for_canary"] and self.cleaned_data["is_automatic"]:
-            self._check_probes(source)
 
     def _check_reason(self, source: str) -> None:
         reason = self.cleaned_data.get("failure_reason")
@@ -119,17 +167,27 @@ class PolicyForm(OptimisticLockForm):
         if self.cleaned_data.get("max_recoveries") == 0:
             self.add_error("max_recoveries", "Allow at least one recovery, for when the error has cleared.")
 
+    @property
+    def scope_digest(self) -> str:
+        """The value of the confirmation, which therefore does not cover a later edit."""
+        return get_digest({name: getattr(self.instance, name) for name in RecoveryPolicy.SELECTORS})
+
     def is_valid(self) -> bool:
-        is_valid = super().is_valid()
-        if is_valid and SIMULATE in self.data:
+        if not super().is_valid():
+            return False
+        if not self.instance.pk or {*RecoveryPolicy.SELECTORS, "is_automatic"}.intersection(self.changed_data):
+            self.doubt = find_doubt(self.instance)
+        if SIMULATE in self.data:
             before = RecoveryPolicy.objects.filter(pk=self.instance.pk).first()
             self.simulation = simulate(PolicyChange(before=before, after=self.instance))
-        return is_valid and SIMULATE not in self.data
+            return False
+        return not self.doubt or self.data.get(CONFIRM) == self.scope_digest
 
     class Meta:
         labels = {
             "is_automatic": "Recover automatically",
             "waits_for_canary": "Wait for the error to clear",
+            "is_safe_to_repeat": "This task is safe to repeat, even concurrently",
             "max_recoveries": "Maximum automatic recoveries",
             "cooldown_seconds": "Cooldown (seconds)",
             "exhausted_action": "After the last recovery fails",
@@ -137,11 +195,23 @@ class PolicyForm(OptimisticLockForm):
         help_texts = {
             "message_type": (
                 "A type or a task name, or a pattern such as “mail.*”. Case matters. Leave empty for all"
-                " types. The most specific policy applies: by message type, then source, then cause, then reason."
+                " types. The most specific policy applies: by message type, then source, error, cause and reason."
             ),
             "cause": "Why the message was dead-lettered. A manual policy can leave it empty to match any cause.",
-            "failure_reason": "A letter that warns of an unknown outcome or a logged error always waits for a person.",
-            "is_automatic": "If unchecked, matching letters stay open until they are recovered manually.",
+            "error_class": (
+                "With its module, as in the traceback: “smtplib.SMTPServerDisconnected”. Subclasses and causes do not"
+                " match. Leave empty for all errors."
+            ),
+            "error_code": "The text in brackets in a group's title, such as “HTTP 503”. Leave empty for all codes.",
+            "is_automatic": (
+                "The task must be idempotent, whichever error you select: a connection can fail after the bank has"
+                " accepted a payment. If unchecked, matching letters stay open until they are recovered manually."
+            ),
+            "is_safe_to_repeat": (
+                "Check this only if the task is idempotent even when two copies run at once. Its automatic policies"
+                " then also cover logged errors and redeliveries, and this one covers killed workers. It needs one"
+                f" source and an exact task name. {REPEAT_LIMIT}"
+            ),
             "waits_for_canary": (
                 "Instead of a cooldown, try one letter of each group at a time, and recover the others when one"
                 " succeeds. These probes do not count as recoveries."
@@ -164,9 +234,11 @@ class RecoveryPolicyAdmin(PrefilledAdmin):
         "name",
         "source_name",
         "message_type",
+        "error",
         "cause",
         "reason",
         "is_automatic",
+        "is_safe_to_repeat",
         "waits_for_canary",
         "max_recoveries",
         "cooldown_seconds",
@@ -177,9 +249,20 @@ class RecoveryPolicyAdmin(PrefilledAdmin):
     def source_name(self, policy: RecoveryPolicy) -> str | None:
         return describe_sources([policy.source]) if policy.source else None
 
+    @admin.display(description="error")
+    def error(self, policy: RecoveryPolicy) -> str | None:
+        return mask_and_truncate(format_error(policy), MAX_LINE) or None
+
     @admin.display(description="failure reason", ordering="failure_reason")
     def reason(self, policy: RecoveryPolicy) -> str | None:
         return describe_reason(policy)
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        selectors = RecoveryPolicy.SELECTORS
+        switches = ("is_automatic", "is_safe_to_repeat")
+        others = [name for name in self.get_fields(request, obj) if name not in ("name", *selectors, *switches)]
+        sections = {None: ["name"], "Letters": selectors, "Recovery": [*switches, *others]}
+        return [(heading, {"fields": fields}) for heading, fields in sections.items()]
 
     def get_sources(self, obj: RecoveryPolicy) -> list[str] | None:
         return [obj.source] if obj.source else None
@@ -187,25 +270,44 @@ class RecoveryPolicyAdmin(PrefilledAdmin):
     def get_changeform_initial_data(self, request: HttpRequest) -> dict[str, Any]:
         # A manual policy ignores these fields, so they should not have to be filled in.
         initial = {"max_recoveries": 3, "cooldown_seconds": 3600, "exhausted_action": ExhaustedAction.HOLD}
-        return {**initial, **super().get_changeform_initial_data(request)}
+        # Django takes initial values from the URL, but a link must not declare anything.
+        return {**initial, **super().get_changeform_initial_data(request), "is_safe_to_repeat": False}
+
+    def get_group_letters(self, request: HttpRequest) -> Sequence[DeadLetter]:
+        """Also require that the newest letter's error can be named. Without it, the policy would cover all errors."""
+        if not (letters := super().get_group_letters(request)):
+            return []
+        parse_errors([letter.pk for letter in letters])
+        newest = letters[0]
+        newest.refresh_from_db(fields=["error_class", "error_code"])
+        names = (newest.error_class, newest.error_code)
+        is_usable = all(name is not None and mask_text(hide_secrets(newest.pk, name)) == name for name in names)
+        return letters if is_usable else []
 
     def get_initial_for_letter(self, letter: DeadLetter) -> dict[str, Any]:
         is_lost = letter.failure_reason == FailureReason.LEASE_EXPIRED
+        # The same error has another reason when a recovery logs it, so the reason only stands in for a missing class.
+        needs_reason = not letter.error_class and letter.failure_reason in set(FailureReason)
+        can_probe = not probes.find_unconfirmed_sources([letter.source_table])
         return {
             "name": f"Recover {letter.message_type}"[:100],
             "source": INBOX if letter.source_table == BROKER else letter.source_table,
             "message_type": letter.message_type,
+            "error_class": letter.error_class,
+            "error_code": letter.error_code,
             # As in `deadletters_evaluate_policy`, for a letter that was moved by SQL.
             "cause": letter.cause or (Cause.WORKER_LOST if is_lost else Cause.ATTEMPTS_EXHAUSTED),
-            "failure_reason": letter.failure_reason if letter.failure_reason in set(FailureReason) else None,
+            "failure_reason": letter.failure_reason if needs_reason else None,
             "is_automatic": True,
+            **({"waits_for_canary": True} if can_probe else NIGHT_OF_COOLDOWNS),
         }
 
     def add_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """Open the existing policy if one for the group's letters would be a duplicate."""
         if request.method == "GET" and (letters := self.get_group_letters(request)):
-            scope = PolicyScope.of(RecoveryPolicy(**self.get_initial_for_letter(letters[0])))
-            if policy := RecoveryPolicy.objects.filter(**scope._asdict()).first():
+            initial = self.get_initial_for_letter(letters[0])
+            scope = {name: initial[name] for name in RecoveryPolicy.SELECTORS}
+            if policy := RecoveryPolicy.objects.filter(**scope).first():
                 self.message_user(request, "These letters already have this policy.", messages.WARNING)
                 name, site = "admin:deadletters_recoverypolicy_change", self.admin_site.name
                 return redirect(reverse(name, args=[policy.pk], query=request.GET, current_app=site))

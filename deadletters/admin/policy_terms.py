@@ -2,18 +2,28 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
+from functools import partial
 
 from django.utils import timezone
 
+from deadletters.admin.policy_checks import format_error
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.conf import conf
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.labels import display_name, get_label
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
-from deadletters.lifecycle import Decision
+from deadletters.lifecycle import FIRST_REPEAT_INTERVAL, MAX_REPEATS, Decision
 from deadletters.models import DeadLetter, ExhaustedAction, RecoveryPolicy
-from deadletters.policies.decisions import decide
-from deadletters.policies.simulate import PolicyChange, exclude_masked_types, simulate
+from deadletters.policies.decisions import FailureKind, decide
+from deadletters.policies.simulate import (
+    Effect,
+    PolicyChange,
+    choose_policies_with,
+    exclude_masked_types,
+    get_outlook,
+    simulate,
+)
 from deadletters.recovery.progress import format_duration
 from queues.core.outcomes import Cause, FailureReason
 from queues.core.sources import SOURCES
@@ -22,10 +32,15 @@ UNSAVED_ID = 2**63 - 1
 """Identifies a new policy in decisions. Like its real ID, it is higher than every other."""
 COUNT_SECONDS = 1.0
 
+REPEAT_LIMIT = (
+    f"A task that may already have run is sent up to {MAX_REPEATS} more times, probes included, at intervals that"
+    f" double from {FIRST_REPEAT_INTERVAL.total_seconds():g} seconds. Each time, it can also use its own retries."
+)
+
 _REASONS = {int(reason): get_label(reason.name.lower()) for reason in FailureReason}
 _WHIZBANG_REASONS = (FailureReason.NONE, *range(10, 17))
 _OBSTACLES = {
-    Decision.HAS_WARNINGS: "a warning, such as an unknown outcome or a logged error, which a person must read first",
+    Decision.HAS_WARNINGS: "a warning that a person must read first",
     Decision.LINKED_TASK: "a linked task that has no automatic policy",
     Decision.UNSUPPORTED: "no destination",
     Decision.IN_FLIGHT: "another delivery that may still do the work",
@@ -68,21 +83,50 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     exhausted = decisions[Decision.EXHAUSTED] + decisions[Decision.GIVEN_UP] if policy.max_recoveries else 0
     ending = "holds" if policy.exhausted_action == ExhaustedAction.HOLD else "gives up"
 
-    def count_open(count: int) -> str:
-        return f"{'' if simulation.is_complete else 'at least '}{count:,} open letter{'' if count == 1 else 's'}"
-
+    count_open = partial(_count_open, is_complete=simulation.is_complete)
     total = count_open(decisions.total() - sum(obstacles.values()) - exhausted)
     yield f"For {total} and for future failures, this policy {_describe_action(policy, ending)}."
     if exhausted:
         yield f"It immediately {ending} {count_open(exhausted)} with no recoveries left."
     for obstacle, count in obstacles.items():
         yield f"It skips {count_open(count)} with {obstacle}."
+    if unparsed := simulation.counts.get(Effect.UNPARSED):
+        yield f"It may also apply to {count_open(unparsed)} whose error no worker has parsed yet."
+    if policy.is_automatic and policy.max_recoveries and policy.names_one_task:
+        yield from _describe_declaration(policy)
     if (policy.is_automatic or policy.cause == Cause.NO_HANDLER) and not is_recovery_enabled():
         yield "Nothing is recovered at the moment, because the recovery schedule is disabled."
-    if not group_letters:
-        return
+    if group_letters:
+        yield from _describe_group(policy, group_letters)
 
-    yield "A policy cannot select a group, so it also applies to other errors with the same source, type and reason."
+
+def _count_open(count: int, *, is_complete: bool) -> str:
+    return f"{'' if is_complete else 'at least '}{count:,} open letter{'' if count == 1 else 's'}"
+
+
+def _describe_declaration(policy: RecoveryPolicy) -> Iterator[str]:
+    """Say what declaring the task safe to repeat does, or would do."""
+    if not policy.is_safe_to_repeat:
+        declared = copy(policy)
+        declared.is_safe_to_repeat = True
+        simulation = simulate(PolicyChange(before=policy, after=declared), seconds=COUNT_SECONDS)
+        if simulation.automated:
+            letters = _count_open(simulation.automated, is_complete=simulation.is_complete)
+            yield f"It leaves out {letters} only because the task is not declared safe to repeat."
+        return
+    yield f"It declares the task safe to repeat. {REPEAT_LIMIT}"
+    if policy.cause == Cause.IMPORTED:
+        reason = SourceReason.WORKER_DIED
+        death = FailureKind(policy.source, policy.message_type, policy.cause, reason.failure_reason, reason)
+        for winner in choose_policies_with(policy, [death]):
+            name = "this policy" if winner is policy else f"the policy “{display_name(winner.name)}”"
+            yield f"If the task's worker is killed, {name} applies."
+
+
+def _describe_group(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter]) -> Iterator[str]:
+    if not format_error(policy):
+        yield "It selects no error, so it also applies to other groups with the same source, type and reason."
+    change = PolicyChange(before=None, after=policy)
     before, after = change.get_policy_sets(list(RecoveryPolicy.objects.all()))
     ids, now = [letter.pk for letter in group_letters], timezone.now()
     unmasked_ids = exclude_masked_types(ids)
@@ -91,9 +135,9 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     if missed := len(ids) - len(covered):
         yield (
             f"It might not apply to {missed:,} of the group's newest {len(ids):,} letters, which have another source,"
-            " type or reason, a masked name, or a more specific policy."
+            " type, error or reason, a masked name, or a more specific policy."
         )
-    newest = new[ids[0]].decision if ids[0] in covered else None
+    newest = get_outlook(new[ids[0]]) if ids[0] in covered else None
     if newest in (
         Decision.HAS_WARNINGS,
         Decision.IN_FLIGHT,
@@ -103,7 +147,8 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     ):
         yield f"The group's next failure may not be recovered: its newest letter has {_OBSTACLES[newest]}."
     for other in before:
-        if (other.source or other.message_type) and any(old[pk].policy_id == other.pk for pk in covered):
+        is_specific = other.source or other.message_type or format_error(other)
+        if is_specific and any(old[pk].policy_id == other.pk for pk in covered):
             kind = "automatic" if other.is_automatic else "manual"
             yield f"It overrides the {kind} policy “{display_name(other.name)}”."
 
@@ -112,11 +157,13 @@ def _describe_action(policy: RecoveryPolicy, ending: str) -> str:
     letters = f"{display_name(policy.message_type)} letters" if policy.message_type else "letters"
     letters += f" from {describe_sources([policy.source]) if policy.source else 'any source'}"
     terms = [get_label(policy.cause)] if policy.cause and not (policy.source and policy.cause == Cause.IMPORTED) else []
+    if error := format_error(policy):
+        terms.append(error)
     if reason := describe_reason(policy):
         terms.append(reason)
     letters += f" ({', '.join(terms)})" if terms else ""
     if not policy.is_automatic:
-        if policy.cause == Cause.NO_HANDLER and not (policy.source or policy.message_type):
+        if policy.cause == Cause.NO_HANDLER and not (policy.source or policy.message_type or error):
             return f"leaves {letters} open until a worker has their handler, when they are recovered automatically"
         return f"leaves {letters} for a person to recover"
     if not policy.max_recoveries:

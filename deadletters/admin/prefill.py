@@ -44,6 +44,6 @@ class PrefilledAdmin(AuditedAdmin):
             return dict(super().get_changeform_initial_data(request))
         if letters := self.get_group_letters(request):
             return self.get_initial_for_letter(letters[0])
-        message = "The form is empty, because the group has no letter whose source and type can be entered here."
+        message = "The form is empty, because the group has no letter whose values can be entered here."
         self.message_user(request, message, messages.WARNING)
         return {}

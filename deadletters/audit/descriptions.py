@@ -69,6 +69,9 @@ ACTIONS = {
     "alert_rule_added": (gettext_lazy("Add alert rule"), gettext_lazy("Added the alert rule “%(name)s”")),
     "alert_rule_changed": (gettext_lazy("Change alert rule"), gettext_lazy("Changed the alert rule “%(name)s”")),
     "alert_rule_deleted": (gettext_lazy("Delete alert rule"), gettext_lazy("Deleted the alert rule “%(name)s”")),
+    "policy_added": (gettext_lazy("Add policy"), gettext_lazy("Added the policy “%(name)s”")),
+    "policy_changed": (gettext_lazy("Change policy"), gettext_lazy("Changed the policy “%(name)s”")),
+    "policy_deleted": (gettext_lazy("Delete policy"), gettext_lazy("Deleted the policy “%(name)s”")),
     "subject_rule_added": (gettext_lazy("Add subject rule"), gettext_lazy("Added a rule for “%(subject_type)s”")),
     "subject_rule_changed": (
         gettext_lazy("Change subject rule"),
@@ -215,19 +218,30 @@ def describe(action: OperatorAction) -> str:
         summary = _("Changed %(changes)s") % {"changes": ", ".join(changes)} if changes else _("Repeated the decision")
         return ", ".join([summary, *_format_counts(after)])
 
-    values = defaultdict(str, {name: str(value) for name, value in (after or before).items() if value is not None})
+    recorded = before if code == "policy_deleted" else after or before  # Its `after` has the effect on letters.
+    values = defaultdict(str, {name: str(value) for name, value in recorded.items() if value is not None})
     for name in ("outcome", "action", "kind"):
         values[name] = get_label(values[name])
     source = get_title(SHORT_NAMES[values["source"]]) if values["source"] in SHORT_NAMES else values["source"]
     values["pause_target"] = f"{values['kind']} {values['value']} ({source})" if values["value"] else source
     summary = _get_summary_format(code, before, after) % values
 
+    if bool(before.get("is_safe_to_repeat")) != bool(after.get("is_safe_to_repeat")):
+        return _describe_declaration(summary, before, after)
     if code in ("edit", "restore"):
         versions = {"summary": summary, "old": before.get("version"), "new": after.get("version")}
         return _("%(summary)s: version %(old)s → %(new)s") % versions
     if code in _WITH_COUNTS or "withdrawn" in after:
         return ", ".join([summary, *_format_counts(after)])
     return summary
+
+
+def _describe_declaration(summary: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
+    if after.get("is_safe_to_repeat"):
+        policy, text = after, _("%(summary)s, and declared %(task)s of %(source)s safe to repeat")
+    else:
+        policy, text = before, _("%(summary)s, which no longer declares %(task)s of %(source)s safe to repeat")
+    return text % {"summary": summary, "task": policy.get("message_type"), "source": policy.get("source")}
 
 
 def _get_summary_format(code: str, before: Mapping[str, Any], after: Mapping[str, Any]) -> str:

@@ -29,6 +29,8 @@ class RecoveryPolicy(models.Model):
     that match. The defaults are created once and can be edited in the admin.
     """
 
+    SELECTORS = ("source", "message_type", "error_class", "error_code", "cause", "failure_reason")
+
     id = models.BigAutoField(primary_key=True)
     name = models.CharField(max_length=100)
     # A `source_table`. There is no foreign key, because most sources have no row.
@@ -78,6 +80,10 @@ class RecoveryPolicy(models.Model):
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def names_one_task(self) -> bool:
+        return bool(self.source and self.message_type) and "*" not in self.message_type
 
 
 class PolicyUpdateJob(models.Model):

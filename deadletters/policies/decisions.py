@@ -33,6 +33,29 @@ class LetterDecision(NamedTuple):
     is_exhausted: bool
 
 
+class FailureKind(NamedTuple):
+    """The fields of a letter by which its policy is chosen."""
+
+    source_table: str
+    message_type: str
+    cause: str | None
+    failure_reason: int | None
+    source_reason: str | None = None
+    error_class: str | None = ""
+    error_code: str | None = ""
+
+
+def choose_policies(kinds: Iterable[FailureKind], policies: Sequence[RecoveryPolicy]) -> list[RecoveryPolicy]:
+    """Return those of the policies that apply to at least one of the failures. One of them may lack an ID."""
+    sql = """
+        SELECT p.policy_id FROM jsonb_populate_recordset(NULL::wh_dead_letters, %s) l, deadletters_get_policy(l, %s) p
+         WHERE NOT p.awaits_error
+    """
+    rows = fetch_all(sql, [json.dumps([kind._asdict() for kind in kinds]), _serialize(policies)])
+    chosen_ids = {row.policy_id for row in rows}
+    return [policy for policy in policies if policy.pk in chosen_ids]
+
+
 def decide(
     ids: Sequence[UUID], *, now: datetime, reschedule: bool = False, policies: Iterable[RecoveryPolicy] | None = None
 ) -> dict[UUID, LetterDecision]:
@@ -44,7 +67,7 @@ def decide(
         reschedule: Compute the end of each cooldown again, instead of trusting `next_recovery_at`.
         policies: Policies, which need not be saved, to use instead of the stored ones.
     """
-    policies_json = None if policies is None else json.dumps([model_to_dict(policy) for policy in policies])
+    policies_json = None if policies is None else _serialize(policies)
     rows = fetch_all(
         "SELECT dead_letter_id, decision, waits_until, next_recovery_at, policy_id, max_recoveries, is_exhausted"
         " FROM deadletters_decide(%s::uuid[], %s, %s, %s)",
@@ -61,6 +84,10 @@ def decide(
         )
         for row in rows
     }
+
+
+def _serialize(policies: Iterable[RecoveryPolicy]) -> str:
+    return json.dumps([model_to_dict(policy) for policy in policies])
 
 
 def apply_policies(ids: Sequence[UUID], *, reschedule: bool = True) -> None:

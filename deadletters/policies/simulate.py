@@ -14,7 +14,7 @@ from deadletters.display.sections import load_section
 from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, RecoveryPolicy
 from deadletters.policies import apply, queries
-from deadletters.policies.decisions import LetterDecision, decide
+from deadletters.policies.decisions import FailureKind, LetterDecision, choose_policies, decide
 from deadletters.policies.queries import PolicyScope, ScanCursor
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
@@ -33,6 +33,7 @@ class Effect(StrEnum):
     DUE = "would become due now"
     LATER = "would be recovered later"
     AWAITS_HANDLER = "would wait for a handler"
+    UNPARSED = "would wait until a worker has parsed the error"
     GIVEN_UP = "would be given up"
     HELD = "would be held"
     MANUAL = "would no longer be automatic"
@@ -48,6 +49,9 @@ _EFFECT_BY_DECISION = {
     Decision.HELD: Effect.HELD,
     Decision.MANUAL: Effect.MANUAL,
     Decision.LINKED_TASK: Effect.MANUAL,
+    Decision.HAS_WARNINGS: Effect.MANUAL,
+    Decision.IN_FLIGHT: Effect.MANUAL,
+    Decision.AWAITS_GROUP: Effect.UNPARSED,
     Decision.EXHAUSTED: Effect.HELD,
     Decision.NO_RETRIES_LEFT: Effect.MANUAL,
 }
@@ -82,10 +86,12 @@ class Simulation:
     """The affected letters by effect. If `is_complete` is False, only the newest `scanned` letters were checked.
 
     `decisions` counts the open letters to which the changed policy then applies, whether they are affected or not.
+    `automated` counts the letters that needed a person, and are then recovered.
     """
 
     decisions: Counter[Decision] = field(default_factory=Counter)
     letter_ids: dict[Effect, list[UUID]] = field(default_factory=dict)
+    automated: int = 0
     scanned: int = 0
     is_complete: bool = False
 
@@ -105,9 +111,12 @@ class Simulation:
         """Count a batch of letters. `policy` is the changed policy, or None if the change deletes it."""
         for letter_id, (old, new) in decisions.items():
             if policy and new.policy_id and new.policy_id == policy.pk:
-                self.decisions[new.decision] += 1
-            if effect := _get_effect(old.decision, new.decision):
-                self.letter_ids.setdefault(effect, []).append(letter_id)
+                self.decisions[get_outlook(new)] += 1
+            before, after = (_EFFECT_BY_DECISION.get(get_outlook(row), Effect.LATER) for row in (old, new))
+            if before is not after:
+                self.letter_ids.setdefault(after, []).append(letter_id)
+            if before is Effect.MANUAL and get_outlook(new) in (Decision.DUE, Decision.SCHEDULED):
+                self.automated += 1
 
     def describe(self) -> str:
         """Summarise the result in one sentence."""
@@ -159,6 +168,12 @@ def simulate(change: PolicyChange, *, seconds: float | None = None) -> Simulatio
     return simulation
 
 
+def choose_policies_with(policy: RecoveryPolicy, kinds: Sequence[FailureKind]) -> list[RecoveryPolicy]:
+    """Return the policies that would apply to these failures if `policy` were saved."""
+    _, policies = PolicyChange(before=None, after=policy).get_policy_sets(list(RecoveryPolicy.objects.all()))
+    return choose_policies(kinds, policies)
+
+
 def exclude_masked_types(ids: Sequence[UUID]) -> list[UUID]:
     """Leave out letters whose type or linked task is masked. A count must not show whether it matches a pattern."""
     types = DeadLetter.objects.filter(pk__in=ids).values_list("pk", "message_type", "origin__linked_tasks")
@@ -171,6 +186,6 @@ def apply_change(change: PolicyChange) -> None:
         apply.enqueue_policy_update(scope)
 
 
-def _get_effect(old: Decision, new: Decision) -> Effect | None:
-    before, after = (_EFFECT_BY_DECISION.get(decision, Effect.LATER) for decision in (old, new))
-    return None if before is after else after
+def get_outlook(row: LetterDecision) -> Decision:
+    """Return a decision, but count a wait for another delivery as scheduled if a retry follows it."""
+    return Decision.SCHEDULED if row.decision is Decision.IN_FLIGHT and row.next_recovery_at else row.decision

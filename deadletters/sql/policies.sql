@@ -213,14 +213,14 @@ CREATE FUNCTION deadletters_evaluate_policy(
                   END AS seconds) cooldown
 $$;
 
--- Calls deadletters_evaluate_policy for a stored letter, without regard to its earlier recoveries. Takes no locks.
-CREATE FUNCTION deadletters_get_policy(p_letter wh_dead_letters)
-RETURNS TABLE (is_automatic boolean, is_opted_out boolean, max_recoveries integer, awaits_error boolean)
+-- Calls deadletters_evaluate_policy for a letter, without regard to its earlier recoveries. Takes no locks.
+CREATE FUNCTION deadletters_get_policy(p_letter wh_dead_letters, p_policies jsonb DEFAULT NULL)
+RETURNS TABLE (policy_id bigint, is_automatic boolean, is_opted_out boolean, max_recoveries integer, awaits_error boolean)
 LANGUAGE sql STABLE AS $$
-    SELECT p.is_automatic, p.is_opted_out, p.max_recoveries, p.awaits_error
+    SELECT p.policy_id, p.is_automatic, p.is_opted_out, p.max_recoveries, p.awaits_error
       FROM deadletters_evaluate_policy(
            NULL, p_letter.source_table, p_letter.message_type, p_letter.cause, p_letter.failure_reason,
-           p_letter.source_reason, p_letter.error_class, p_letter.error_code, 0, NULL) p
+           p_letter.source_reason, p_letter.error_class, p_letter.error_code, 0, NULL, p_policies) p
 $$;
 
 -- Returns {letter id: due_at} for the new letters of a batch, evaluating the policies once for each kind of failure.

@@ -112,7 +112,7 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     ConnectorState.objects.filter(name=name, imported_count=0).delete()
     for policy in RecoveryPolicy.objects.select_for_update().filter(source=name, is_automatic=True).order_by("pk"):
         before = {"id": policy.pk, "name": policy.name, "source": name, "is_automatic": True}
-        before["is_safe_to_repeat"] = policy.is_safe_to_repeat
+        before |= {"message_type": policy.message_type, "is_safe_to_repeat": policy.is_safe_to_repeat}
         changes = {"is_automatic": False, "is_safe_to_repeat": False}
         RecoveryPolicy.objects.filter(pk=policy.pk).update(**changes)
         log.record(actor=actor, action="policy_changed", before=before, after={**before, **changes})

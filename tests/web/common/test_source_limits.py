@@ -250,7 +250,7 @@ def test_admin_adds_only_rows_of_own_sources(signed_in, member, settings):
     assert client.post(url, {**rule, "source": ""}).status_code == 403
     policy = {
         "name": "ours",
-        "message_type": "a.*",
+        "message_type": "shop.*",
         "max_recoveries": 0,
         "cooldown_seconds": 0,
         "exhausted_action": "hold",

@@ -24,7 +24,8 @@ from tests.support.scheduling import create_grouped_letter, refreshed, scan
 pytestmark = pytest.mark.django_db
 
 FORM = "#recoverypolicy_form"
-TIME_LIMIT = {"source_reason": "soft_time_limit_exceeded", "error": "SoftTimeLimitExceeded"}
+TIME_LIMIT = {"source_reason": "soft_time_limit_exceeded", "error": "time limit exceeded"}
+COOLDOWN = {"waits_for_canary": ""}
 
 
 @pytest.fixture
@@ -54,7 +55,7 @@ def test_prefilled_policy_recovers_the_open_letters_and_the_next_failure(lead):
     others = [worker.fail(id="type", type="billing.refund", **TIME_LIMIT), worker.fail(id="reason")]
     url = get_offers(lead, first)[0]
 
-    assert lead.post(url, get_form_data(lead.get(url), FORM)).status_code == 302
+    assert lead.post(url, get_form_data(lead.get(url), FORM) | COOLDOWN).status_code == 302
 
     apply.process_updates(seconds=AMPLE_SECONDS)
     second = worker.fail(id="second", **TIME_LIMIT)
@@ -88,7 +89,7 @@ def test_summary_counts_only_the_letters_that_would_be_recovered(lead, monkeypat
     summary = get_text(lead.get(url), "#policy-summary")
     monkeypatch.setattr(policy_terms, "COUNT_SECONDS", 0)
 
-    assert "For 2 open letters" in summary
+    assert "For 1 open letter " in summary
     assert "1 open letter with a warning" in summary
     assert "Never billing" in summary
     assert "at least" in get_text(lead.get(url), "#policy-summary")
@@ -99,7 +100,7 @@ def test_summary_of_a_policy_without_recoveries_counts_the_letters_that_it_gives
     worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
     url = get_offers(lead, worker.fail())[0]
 
-    summary = summarize(lead, url, max_recoveries="0", exhausted_action="give_up")
+    summary = summarize(lead, url, **COOLDOWN, max_recoveries="0", exhausted_action="give_up")
 
     assert "For 1 open letter " in summary
     assert "1 open letter with a warning" in summary
@@ -118,7 +119,7 @@ def test_summary_sets_apart_muted_letters_and_those_that_are_given_up_at_once(le
 
 
 @pytest.mark.parametrize(
-    ("changes", "words"), [({"cooldown_seconds": "604800"}, "24 h"), ({"waits_for_canary": "on"}, "one at a time")]
+    ("changes", "words"), [({"cooldown_seconds": "604800", **COOLDOWN}, "24 h"), ({}, "one at a time")]
 )
 def test_summary_says_when_the_first_letter_is_sent(lead, changes, words):
     assert words in summarize(lead, get_offers(lead, RemoteWorker().fail())[0], **changes)
@@ -180,6 +181,48 @@ def test_link_opens_the_policy_that_the_letters_already_have(lead):
     response = lead.get(url, follow=True)
 
     assert response.context["original"] == RecoveryPolicy.objects.latest("pk")
+
+
+def test_prefilled_policy_selects_only_the_error_of_the_group(lead):
+    worker = RemoteWorker()
+    outage, other = worker.fail(error="bank.Error [HTTP 503]"), worker.fail(id="2", error="bank.Error [HTTP 402]")
+    url = get_offers(lead, outage)[0]
+
+    lead.post(url, get_form_data(lead.get(url), FORM))
+    apply.process_updates(seconds=AMPLE_SECONDS)
+
+    policy = RecoveryPolicy.objects.latest("pk")
+    assert (policy.waits_for_canary, policy.is_safe_to_repeat) == (True, False)
+    assert [bool(refreshed(letter).next_recovery_at) for letter in (outage, other)] == [True, False]
+    assert lead.get(get_offers(lead, other)[0]).status_code == 200
+
+
+def test_prefilled_cooldowns_outlast_a_night_without_receipts(lead):
+    url = get_offers(lead, create_letter(source_table="wh_outbox"))[0]
+
+    lead.post(url, get_form_data(lead.get(url), FORM))
+
+    policy = RecoveryPolicy.objects.get(error_class="ValueError")
+    assert policy.cooldown_seconds * (2**policy.max_recoveries - 1) / 2 > 10 * 3600
+
+
+def test_summary_counts_the_letters_that_lack_only_the_declaration(lead):
+    worker = RemoteWorker()
+    worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
+    worker.fail(id="killed", source_reason="worker_died", error="it died")
+    worker.fail(id="other warning", warnings=["Read this."])
+    worker.fail(id="other error", error="OSError", warnings=[CAUGHT_WARNING.text])
+    url = get_offers(lead, worker.fail())[0]
+
+    assert "leaves out 2 open letters" in summarize(lead, url)
+    assert "For 3 open letters" in summarize(lead, url, is_safe_to_repeat="on")
+
+
+def test_masked_error_code_is_not_prefilled(lead):
+    secret = uuid4().hex
+    letter = create_letter(payload=f'{{"password": "{secret}"}}', error_class="auth.Wrong", error_code=secret)
+
+    assert secret not in lead.get(get_offers(lead, letter)[0]).text
 
 
 def test_masked_type_is_not_prefilled(lead):
