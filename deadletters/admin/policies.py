@@ -100,12 +100,12 @@ class PolicyForm(OptimisticLockForm):
         super().clean()
         if self.cleaned_data.get("is_safe_to_repeat") and (refusal := self._refuse_declaration()):
             self.add_error("is_safe_to_repeat", refusal)
-        if self.errors.keys() & set(RecoveryPolicy.SELECTORS) or "cause" not in self.cleaned_data:
+        if self.errors.keys() & {"source", "message_type", "cause"} or "cause" not in self.cleaned_data:
             return
         self._check_scope()
         if not self.cleaned_data["is_automatic"]:
             return
-        if self.cleaned_data["error_class"].endswith("ExceptionGroup"):
+        if self.cleaned_data.get("error_class", "").endswith("ExceptionGroup"):
             message = "An exception group can contain any error. To recover every error, leave this field empty."
             self.add_error("error_class", ValidationError(message, code="exception_group"))
         if self.cleaned_data["waits_for_canary"]:
@@ -138,7 +138,7 @@ class PolicyForm(OptimisticLockForm):
                 " for a connector or a remote source, and usually “attempts exhausted” for a queue."
             )
             self.add_error("cause", ValidationError(message, code="required"))
-        elif not any(self.cleaned_data[name] for name in RecoveryPolicy.SELECTORS if name != "failure_reason"):
+        elif not any(self.cleaned_data.get(name) for name in RecoveryPolicy.SELECTORS if name != "failure_reason"):
             message = "Enter a source, a message type, an error or a cause."
             self.add_error("cause", ValidationError(message, code="required"))
         elif source and cause and (source in SOURCES) == (cause == Cause.IMPORTED):

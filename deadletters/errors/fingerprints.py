@@ -138,9 +138,9 @@ def compute_fingerprint(
     if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
         primary, shown_codes = headline, find_codes(headline, hide)
     title = primary.type.rpartition(".")[2]
-    if title and shown_codes and shown_codes[0] != title:
-        title += f" [{primary.code or shown_codes[0]}]"
-    code = mask_source(hide(primary.code)) if primary.code else next(iter(shown_codes), "")
+    code = (primary.code or shown_codes[0]) if shown_codes else ""
+    if title and code and shown_codes[0] != title:
+        title += f" [{code}]"
     return Fingerprint(
         value=custom_value or _hash("\n".join([*parts, *statements])),
         site=custom_value or _hash("\n".join(parts)),
@@ -149,7 +149,7 @@ def compute_fingerprint(
         message=primary.message,
         location=location[:MAX_LOCATION_LENGTH],
         error_class=mask_source(primary.type)[:MAX_ERROR_NAME_LENGTH],
-        error_code=code.strip()[:MAX_ERROR_NAME_LENGTH],
+        error_code=mask_source(hide(code)).strip()[:MAX_ERROR_NAME_LENGTH] if code else "",
     )
 
 
