@@ -187,7 +187,7 @@ class PolicyForm(OptimisticLockForm):
         labels = {
             "is_automatic": "Recover automatically",
             "waits_for_canary": "Wait for the error to clear",
-            "is_safe_to_repeat": "This task is safe to repeat, even concurrently",
+            "is_safe_to_repeat": "Safe to repeat",
             "max_recoveries": "Maximum automatic recoveries",
             "cooldown_seconds": "Cooldown (seconds)",
             "exhausted_action": "After the last recovery fails",
@@ -214,7 +214,9 @@ class PolicyForm(OptimisticLockForm):
             ),
             "waits_for_canary": (
                 "Instead of a cooldown, try one letter of each group at a time, and recover the others when one"
-                " succeeds. These probes do not count as recoveries."
+                " succeeds. These probes do not count as recoveries. One is sent every"
+                f" {probes.MIN_INTERVAL.seconds} seconds at first, slowing to every {probes.MAX_INTERVAL.seconds // 60}"
+                " minutes."
             ),
             "max_recoveries": "Number of automatic recoveries before a letter is held or given up.",
             "cooldown_seconds": "Delay before the first automatic recovery. It doubles after each one.",

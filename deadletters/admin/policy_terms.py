@@ -112,7 +112,7 @@ def _describe_declaration(policy: RecoveryPolicy) -> Iterator[str]:
         simulation = simulate(PolicyChange(before=policy, after=declared), seconds=COUNT_SECONDS)
         if simulation.automated:
             letters = _count_open(simulation.automated, is_complete=simulation.is_complete)
-            yield f"It leaves out {letters} only because the task is not declared safe to repeat."
+            yield f"With “Safe to repeat”, {letters} that it now leaves out would be recovered too."
         return
     yield f"It declares the task safe to repeat. {REPEAT_LIMIT}"
     if policy.cause == Cause.IMPORTED:

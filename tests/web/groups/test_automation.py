@@ -214,7 +214,7 @@ def test_summary_counts_the_letters_that_lack_only_the_declaration(lead):
     worker.fail(id="other error", error="OSError", warnings=[CAUGHT_WARNING.text])
     url = get_offers(lead, worker.fail())[0]
 
-    assert "leaves out 2 open letters" in summarize(lead, url)
+    assert "2 open letters that it now leaves out" in summarize(lead, url)
     assert "For 3 open letters" in summarize(lead, url, is_safe_to_repeat="on")
 
 
