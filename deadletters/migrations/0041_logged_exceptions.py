@@ -3,7 +3,7 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deadletters", "0039_safe_to_repeat")]
+    dependencies = [("deadletters", "0040_error_policies")]
 
     operations = [
         migrations.AddField("sourceworker", "fail_on_logged_exception", models.BooleanField(null=True)),
