@@ -217,6 +217,7 @@ class Decision(StrEnum):
         _("The recovery schedule is disabled."),
         _("Enable it in the admin, or recover the letter."),
     )
+    RUN_PAUSED = "run_paused", _("The letter's recovery run is paused."), _("Resume or stop the run.")
     LINKED_TASK = (
         "linked_task",
         _("A linked task has no automatic policy."),
@@ -292,6 +293,16 @@ HOLD_REASONS = (
     Decision.EXHAUSTED,
 )
 """The values of `DeadLetter.hold_reason`. Of two that apply, a letter keeps the one that comes first here."""
+
+AUTOMATIC_DECISIONS = (
+    *(Decision.DUE, Decision.REQUESTED, Decision.SCHEDULED, Decision.IN_RUN, Decision.SUSPENDED),
+    *(Decision.AWAITS_BUILD, Decision.AWAITS_GROUP, Decision.AWAITS_HANDLER),
+    *(Decision.AWAITS_ETA, Decision.QUEUED, Decision.SENT, Decision.DELAYED, Decision.RETRYING),
+)
+"""The waits that end without a person. So does `IN_FLIGHT`, if the letter has a time for its retry."""
+
+SET_ASIDE_DECISIONS = (Decision.MUTED, Decision.HELD, Decision.GROUP_HELD, Decision.GIVEN_UP, Decision.INACTIVE)
+"""The decisions for which nobody has to act, although nothing is sent. A decision in neither list needs a person."""
 
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
 """The codes of the workers' refusals that a deploy can end, unless an argument would move. Others are `refused`."""

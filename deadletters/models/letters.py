@@ -66,6 +66,15 @@ class Disposition(models.IntegerChoices):
     MARK_PERMANENTLY_FAILED = 3, gettext_lazy("Give up")
 
 
+WAIT_KEY_SQL = (
+    f"(left(message_type, {TYPE_PREFIX}) || ' ' || source_table || ' ' || recovery_status::text"
+    " || operator_disposition::text || (next_recovery_at IS NULL)::text || (warnings IS NULL)::text"
+    " || (muted_until IS NULL AND muted_until_generation IS NULL)::text || coalesce(left(hold_reason, 20), '')"
+    " || CASE cause WHEN 'no_handler' THEN recovery_attempts::text ELSE '' END) COLLATE \"C\""
+)
+"""The stored facts that tell a letter which is left to a person from the others. See `groups/queries/waits.py`."""
+
+
 class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
     def unrecovered(self) -> Self:
         return self.exclude(recovery_status=RecoveryStatus.RECOVERED)
@@ -333,6 +342,18 @@ class DeadLetter(models.Model):
                 name="wh_dead_letters_system_holds",
                 fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],
                 condition=Q(hold_reason__isnull=False),
+            ),
+            # For the reasons why a group's letters wait. Every type meets the condition, which keeps other queries off.
+            models.Index(
+                F("error_fingerprint"),
+                F("error_fingerprint_version"),
+                models.Func(template=WAIT_KEY_SQL, output_field=models.TextField()),
+                F("dead_lettered_at"),
+                name="wh_dead_letters_waits",
+                condition=Q(
+                    message_type__gte="",
+                    recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD],
+                ),
             ),
             # For releasing letters when a group's hold is lifted.
             models.Index(

@@ -101,3 +101,27 @@ CREATE FUNCTION deadletters_get_rejection(
       FROM letter
     OFFSET 0  -- Otherwise the rules are evaluated again wherever the caller mentions the result.
 $$;
+
+-- Returns the started run that will send a letter, or NULL. A running one comes before a paused one.
+CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz) RETURNS uuid
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    v_item record;
+BEGIN
+    FOR v_item IN
+        SELECT i.cycle, i.row_version, r.run_id, r.plan, r.confirmed_at, r.kind, r.generation
+          FROM (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = p_letter OFFSET 0) i
+         CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id LIMIT 1) r
+         WHERE i.state = 'waiting' AND r.state IN ('running', 'paused')
+         ORDER BY r.state = 'paused'
+    LOOP
+        PERFORM FROM deadletters_get_rejection(
+                p_letter, v_item.cycle, v_item.row_version, v_item.plan @> '{"include_held": true}', v_item.confirmed_at,
+                v_item.kind, v_item.generation, p_now) c
+          WHERE c.rejection IS NULL;
+        IF FOUND THEN
+            RETURN v_item.run_id;
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;

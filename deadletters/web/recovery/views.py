@@ -31,7 +31,8 @@ from deadletters.letters.queries import listing, timeline
 from deadletters.letters.queries.counts import count_letters
 from deadletters.models import FailureGroup, ItemState, RecoveryRun, RunKind, RunState
 from deadletters.payloads.patches import Patch
-from deadletters.recovery import patching, scheduler, services
+from deadletters.policies import breaker
+from deadletters.recovery import patching, services
 from deadletters.recovery.preview import MAX_BREAKDOWN_ROWS, build_preview, load_notes
 from deadletters.recovery.progress import Progress
 from deadletters.recovery.queries import runs
@@ -67,7 +68,7 @@ def run_list(request: HttpRequest) -> HttpResponse:
         context |= {
             "page": runs.list_runs(filters),
             "filter_objects": filter_objects.get_filter_objects(filters),
-            "suspensions": scheduler.get_suspensions(),
+            "suspensions": breaker.get_suspensions(),
             "now": timezone.now(),
         }
     template = "_list_results.html" if wants_fragment(request) else "list.html"

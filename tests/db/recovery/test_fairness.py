@@ -10,7 +10,8 @@ from django.utils import timezone
 
 from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, RecoveryItem, RecoveryPolicy, RecoveryRun, RecoveryStatus, RunKind
-from deadletters.recovery import probes, scheduler
+from deadletters.policies import breaker
+from deadletters.recovery import probes
 from deadletters.recovery.queries.letter_waits import get_wait
 from queues import handles, send
 from queues.core.outcomes import Cause
@@ -218,4 +219,4 @@ def test_only_failed_recoveries_suspend_a_source(service, kind):
         service.fail(kind, 1)
         service.run()
         RecoveryRun.objects.update(starts_at=F("starts_at") - interval, created_at=F("created_at") - interval)
-    assert (len(scheduler.get_suspensions()), len(service.done)) == ((0, 5) if kind == "good" else (1, 0))
+    assert (len(breaker.get_suspensions()), len(service.done)) == ((0, 5) if kind == "good" else (1, 0))

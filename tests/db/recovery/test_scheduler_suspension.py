@@ -9,6 +9,7 @@ from django.utils import timezone
 
 from deadletters.letters import services
 from deadletters.models import DeadLetter, Disposition, ItemState, RecoveryItem, RecoveryPolicy, RecoveryRun
+from deadletters.policies import breaker
 from deadletters.recovery import scheduler
 from deadletters.recovery.dispatcher import dispatch_runs
 from deadletters.recovery.plan import Plan
@@ -58,7 +59,7 @@ def test_three_scans_of_recent_failures_suspend_the_scheduler(scans, is_suspende
     for scan_args in scans:
         create_past_scan(*scan_args)
 
-    status = scheduler.get_status()
+    status = breaker.get_status()
 
     assert status.is_suspended is is_suspended
     assert ("is suspended until" in status.describe()) is is_suspended
@@ -68,7 +69,7 @@ def test_suspension_postpones_only_automatic_recoveries(operator):
     for minutes in (1, 2, 3):
         create_past_scan(minutes, 1, 1)
     automatic, requested = create_due_letter(), create_due_letter(operator_disposition=Disposition.RETRY_NOW)
-    until = scheduler.get_status().until
+    until = breaker.get_status().until
 
     assert scan() == 2
     assert scan() == 0
@@ -96,7 +97,7 @@ def test_consecutive_tasks_count_as_one_scan(monkeypatch):
         1,
         1,
     ]
-    assert not scheduler.get_status().is_suspended
+    assert not breaker.get_status().is_suspended
 
 
 def advance_one_minute() -> None:
@@ -124,7 +125,7 @@ def test_failure_loop_suspends_the_scheduler(handlers):
         drain("wh_inbox")
 
     assert [run.recent_failure_count for run in RecoveryRun.objects.order_by("created_at")] == [0, 1, 1, 1]
-    assert scheduler.get_status().is_suspended
+    assert breaker.get_status().is_suspended
 
 
 def test_suspension_of_one_source_does_not_postpone_another(admin_client):
@@ -159,7 +160,7 @@ def test_suspension_depends_on_the_outcomes_of_the_recoveries(source, state, is_
     RecoveryRun.objects.update(sources=[source])
     RecoveryItem.objects.update(state=state)
 
-    assert scheduler.get_status(source=source).is_suspended is is_suspended
+    assert breaker.get_status(source=source).is_suspended is is_suspended
 
 
 @pytest.mark.parametrize(
@@ -179,4 +180,4 @@ def test_redelivery_without_a_receipt_fails_only_if_its_message_returns(settings
     connector.add(body=body.encode())
 
     assert RecoveryItem.objects.filter(state=ItemState.REDELIVERED).count() == 4
-    assert scheduler.get_status(source="memory").is_suspended is is_suspended
+    assert breaker.get_status(source="memory").is_suspended is is_suspended

@@ -1,0 +1,123 @@
+"""Why the letters of a group wait, and which of them need a person."""
+
+from datetime import timedelta
+
+import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+from django_celery_beat.models import PeriodicTask
+
+from deadletters.groups import refingerprint
+from deadletters.groups.queries.waits import count_waits
+from deadletters.lifecycle import HELD, RECOVERED, RECOVERING
+from deadletters.models import DeadLetter, Disposition, FailureGroup, RunState
+from deadletters.models.run_reasons import PauseReason
+from deadletters.recovery.queries.letter_waits import get_wait
+from queues.db import fetch_value
+from tests.db.recovery.test_scheduler_suspension import create_past_scan
+from tests.support.factories import NOON, create_letter, create_run
+
+pytestmark = pytest.mark.django_db
+
+TOMORROW = timezone.now() + timedelta(days=1)
+PERSON, AUTOMATIC, SET_ASIDE = (True, False), (False, True), (False, False)
+IN_FLIGHT = [{"code": "in_flight", "text": "Queued", "since": TOMORROW.isoformat()}]
+
+
+def create_scheduled(count=1):
+    letters = [create_letter() for _ in range(count)]
+    refingerprint.update_groups()
+    DeadLetter.objects.update(next_recovery_at=TOMORROW)
+    return letters
+
+
+def get_waits(**options):
+    groups = count_waits(FailureGroup.objects.values_list("pk", flat=True), **options)
+    return [wait for waits in groups.values() for wait in waits]
+
+
+def classify(**options):
+    return {wait.decision: (wait.needs_person, wait.is_automatic) for wait in get_waits(**options)}
+
+
+@pytest.mark.parametrize(
+    ("fields", "decision", "expected"),
+    [
+        ({"cause": "terminal"}, "manual", PERSON),
+        ({}, "unscheduled", PERSON),
+        ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, "has_warnings", PERSON),
+        ({"warnings": IN_FLIGHT}, "in_flight", PERSON),
+        ({"recovery_status": HELD, "hold_reason": "refused"}, "refused", PERSON),
+        ({"warnings": IN_FLIGHT, "next_recovery_at": TOMORROW}, "in_flight", AUTOMATIC),
+        ({"recovery_status": RECOVERING}, "sent", AUTOMATIC),
+        ({"recovery_status": HELD, "operator_disposition": Disposition.HOLD_INDEFINITELY}, "held", SET_ASIDE),
+        ({"cause": "terminal", "muted_until": TOMORROW}, "manual", SET_ASIDE),
+        ({"muted_until_generation": "next"}, "awaits_build", SET_ASIDE),
+    ],
+)
+def test_one_letter_is_found_among_scheduled_ones(fields, decision, expected):
+    letter = create_scheduled(5)[2]
+    DeadLetter.objects.filter(pk=letter.pk).update(**{"next_recovery_at": None, **fields})
+
+    assert classify(sample_size=0) == {"scheduled": AUTOMATIC, decision: expected}
+    assert get_wait(letter, now=timezone.now()).decision == decision
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"state": RunState.RUNNING}, {"in_run": AUTOMATIC}),
+        ({"state": RunState.READY}, {"manual": PERSON}),
+        ({"state": RunState.PAUSED}, {"run_paused": SET_ASIDE}),
+        ({"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN}, {"run_paused": PERSON}),
+    ],
+)
+def test_letter_in_a_run_follows_the_run(fields, expected):
+    create_letter(cause="terminal")
+    refingerprint.update_groups()
+    create_run(list(DeadLetter.objects.all()), **fields)
+
+    assert classify() == expected
+
+
+def test_disabled_schedule_leaves_letters_to_a_person_unless_the_group_is_muted():
+    create_scheduled()
+    PeriodicTask.objects.update(enabled=False)
+    assert classify() == {"schedule_disabled": PERSON}
+
+    FailureGroup.objects.update(muted_until=TOMORROW)
+    assert classify() == {"muted": SET_ASIDE}
+
+
+def test_suspension_ends_by_itself():
+    create_scheduled()
+    DeadLetter.objects.update(next_recovery_at=NOON)
+    for minutes in (1, 2, 3):
+        create_past_scan(minutes, 1, 1)
+
+    assert classify() == {"suspended": AUTOMATIC}
+
+
+def test_waits_are_filtered_by_source_and_prefix():
+    payment, outgoing, recovered, _other = create_scheduled(4)
+    DeadLetter.objects.filter(pk=payment.pk).update(message_type="billing.charge")
+    DeadLetter.objects.filter(pk=outgoing.pk).update(source_table="wh_outbox")
+    DeadLetter.objects.filter(pk=recovered.pk).update(recovery_status=RECOVERED, recovered_at=NOON)
+
+    assert [wait.letter_id for wait in get_waits(prefix="billing.")] == [payment.pk]
+    assert [wait.letter_id for wait in get_waits(source="wh_outbox")] == [outgoing.pk]
+    assert [(wait.letters, wait.is_lower_bound, wait.until) for wait in get_waits()] == [(1, False, TOMORROW)] * 3
+
+
+def test_large_group_is_sampled_without_reading_its_letters():
+    create_scheduled(60)
+    rows_read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'wh_dead_letters'"
+    before = fetch_value(rows_read)
+
+    with CaptureQueriesContext(connection) as queries:
+        (wait,) = get_waits(sample_size=3)
+
+    assert (wait.letters, wait.is_lower_bound) == (3, True)
+    assert fetch_value(rows_read) - before < 60
+    assert len(queries) <= 5
