@@ -7,9 +7,12 @@ from dataclasses import asdict, dataclass
 from inspect import signature
 from typing import Any, ClassVar
 
+from django.db import transaction
+from django.db.models.functions import Now
+
 from deadletters.audit import log
 from deadletters.conf import conf
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE, AlertRule
 from queues import publish
 from queues.transports.base import OutgoingMessage
 
@@ -119,6 +122,9 @@ def send(channel: str, notification: Notification) -> None:
     )
     if not result:
         raise AlertNotSent(f"The channel {channel!r} did not accept the notification. The log has the details.")
+    with transaction.atomic():  # A lock timeout here would send the notification again.
+        rules = AlertRule.objects.filter(channel=channel).select_for_update(skip_locked=True, no_key=True)
+        AlertRule.objects.filter(pk__in=[rule.pk for rule in rules]).update(channel_worked_at=Now())
     if not log.has_recorded(DELIVERED):
         log.record(actor=ACTOR, action=DELIVERED, after={"channel": channel})
 

@@ -11,10 +11,10 @@ from typing import Any
 
 from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 
+from deadletters.alerts.failures import ChannelFailure, list_failing_channels
 from deadletters.connectors.celery.workers import summarize_workers
 from deadletters.filters import CursorPage, SubjectFilter
-from deadletters.groups.queries import counts, group_rows, holds, listing, lookup, sources, trends
-from deadletters.groups.queries.mutes import IsFullyMuted
+from deadletters.groups.queries import counts, sources, trends
 from deadletters.letters.queries.counts import count_by_source
 from deadletters.letters.queries.listing import COUNT_CAP
 from deadletters.models import (
@@ -33,9 +33,6 @@ from deadletters.subjects import listing as subjects
 from queues import heartbeat
 from queues.models import ServiceInstance
 
-TOP_GROUPS = 8
-RANKED_GROUPS = 200
-"""The number of groups with the most open letters from which the top groups are chosen."""
 TOP_SUBJECTS = 5
 UNFINISHED_RUNS = 5
 LAST_BUILDS = 3
@@ -77,6 +74,7 @@ class Summary:
     last_heartbeat_at: datetime | None
     has_own_workers: bool
     sources_with_problems: int
+    failing_channels: Sequence[ChannelFailure]
 
     @property
     def success_rate(self) -> int | None:
@@ -115,6 +113,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
         last_heartbeat_at=workers["newest"],
         has_own_workers=own is not None,
         sources_with_problems=sum(row.has_problem for row in rows),
+        failing_channels=list_failing_channels(),
     )
 
 
@@ -137,25 +136,6 @@ def _count_outcomes(now: datetime, source: str | None) -> tuple[Counter[str | No
 def get_last_failure_time(*, now: datetime, source: str | None = None) -> datetime:
     """Return when the newest letter failed, or `now` if there is none."""
     return _get_letters(source).values_list("dead_lettered_at", flat=True).first() or now
-
-
-def get_top_groups(
-    since: datetime | None, *, now: datetime, source: str | None = None
-) -> Sequence[group_rows.GroupRow]:
-    """Return the unmuted groups with the most open or automatically held letters. `since` is the previous visit."""
-    if source:
-        ranking, _total = listing.rank_in_source(source, "open", RANKED_GROUPS, now=now)
-    else:
-        ranking = listing.rank_by_count("open", RANKED_GROUPS, now=now)
-    waiting = Counter({entry.id: entry.count for entry in ranking if entry.count > 0})
-    for hold in holds.find_unattended(DeadLetter.objects.all(), source, now=now):
-        waiting[hold.group_id] += hold.held
-    ranked_ids = [pk for pk, _count in waiting.most_common()]
-    unmuted = set(
-        FailureGroup.objects.filter(~IsFullyMuted(now, source), pk__in=ranked_ids).values_list("pk", flat=True)
-    )
-    top_ids = [pk for pk in ranked_ids if pk in unmuted][:TOP_GROUPS]
-    return group_rows.build_rows(lookup.get_groups_with_notes(top_ids), now=now, previous_visit=since, source=source)
 
 
 def get_changes_since(since: datetime, source: str | None = None) -> dict[str, int]:

@@ -9,6 +9,7 @@ from deadletters.core import rights
 from deadletters.filters import STATUSES, LetterFilter
 from deadletters.groups.queries.group_rows import GroupRow
 from deadletters.operations.pauses import get_affected_sources
+from deadletters.reports.backlog import BacklogRow
 
 register = template.Library()
 register.filter("affected_sources", get_affected_sources)
@@ -28,7 +29,7 @@ def may_match(allowed: rights.AllowedSources, filters: LetterFilter) -> bool:
 
 
 @register.simple_tag(takes_context=True)
-def count_permitted(context: template.Context, row: GroupRow, status: str, permission: str) -> int:
+def count_permitted(context: template.Context, row: GroupRow | BacklogRow, status: str, permission: str) -> int:
     """Count the letters of a row that have a status, such as "open", and for which the user has a permission."""
     allowed = rights.get_allowed_sources(context["request"].user, permission)
     by_source = row.all_sources.by_source

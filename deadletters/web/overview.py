@@ -20,6 +20,7 @@ from deadletters.letters.queries.sources import list_sources
 from deadletters.models import DeadLetter
 from deadletters.operations.queries import depth, pauses, perspectives
 from deadletters.operations.queries.usage import list_shown_queues
+from deadletters.reports import backlog
 from deadletters.reports import overview as queries
 from deadletters.reports.setup import get_setup
 from deadletters.web.common.decorators import require_permission
@@ -45,7 +46,7 @@ def _load_chart(request: HttpRequest, now: datetime, source: str | None) -> dict
 
 
 def _load_groups(request: HttpRequest, now: datetime, source: str | None) -> Any:
-    return queries.get_top_groups(visits.get_previous_visit(request.session), now=now, source=source)
+    return backlog.get_backlog(now=now, source=source, previous_visit=visits.get_previous_visit(request.session))
 
 
 def _load_activity(request: HttpRequest, _now: datetime, source: str | None) -> dict[str, Any]:
@@ -86,7 +87,11 @@ SECTIONS = {
         gettext_noop("Summary"), lambda _request, now, source: queries.get_summary(now=now, source=source)
     ),
     "failures": SectionDefinition(gettext_noop("Failures"), _load_chart),
-    "groups": SectionDefinition(gettext_noop("Needs attention"), _load_groups),
+    "groups": SectionDefinition(gettext_noop("Unfinished letters"), _load_groups),
+    "recovered": SectionDefinition(
+        gettext_noop("Recovered in the last 24 hours"),
+        lambda _request, now, source: backlog.get_recoveries(now=now, source=source),
+    ),
     "activity": SectionDefinition(gettext_noop("Since your last visit"), _load_activity),
     "runs": SectionDefinition(
         gettext_noop("Active recovery runs"), lambda _request, _now, source: queries.get_unfinished_runs(source)
@@ -101,10 +106,12 @@ SECTIONS = {
 }
 """The sections by name. Each is rendered by `overview/_<name>.html`."""
 
-INLINE_SECTIONS = ("setup", "summary", "failures", "groups")
+INLINE_SECTIONS = ("setup", "summary", "groups", "recovered")
 """The sections that are sent with the page. The browser requests the others afterwards."""
 
-_allow_filters = allow_params(trend=one_of(span.name for span in trends.OVERALL_SPANS), source=check_source_param)
+_allow_filters = allow_params(
+    trend=one_of(span.name for span in trends.OVERALL_SPANS), groups=one_of(["all"]), source=check_source_param
+)
 
 
 @require_permission(permissions.VIEW)
@@ -165,5 +172,6 @@ def _get_section_context(request: HttpRequest, name: str, now: datetime, *, load
         "name": name,
         "title": definition.title,
         "template": f"deadletters/overview/_{name}.html",
+        "max_groups": backlog.MAX_GROUPS if request.GET.get("groups") else backlog.TOP_GROUPS,
         "result": load_section(name, lambda: definition.load(request, now, source)) if load else None,
     }

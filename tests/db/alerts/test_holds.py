@@ -14,7 +14,7 @@ from deadletters.core.transitions import apply_event
 from deadletters.groups import rollup
 from deadletters.lifecycle import HOLD_REASONS, Decision, Event
 from deadletters.models import AlertKind, AlertRule, DeadLetter, Disposition, FailureGroup
-from deadletters.reports.overview import get_top_groups
+from deadletters.reports.backlog import get_backlog
 from tests.support.factories import create_letter, create_user
 from tests.support.html import get_form_data, select
 
@@ -80,7 +80,7 @@ def test_refused_letter_gets_old_and_needs_attention():
     hold()
 
     assert len(check()) == 1
-    assert [row.held for row in get_top_groups(None, now=timezone.now())] == [1]
+    assert [row.letters for row in get_backlog(now=timezone.now()).needing_person] == [1]
 
 
 def test_group_that_also_has_open_letters_offers_to_recover_the_held_ones(client):

@@ -42,7 +42,7 @@ from deadletters.payloads.patches import Patch
 from deadletters.recovery import services as runs
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
-from deadletters.reports.overview import get_top_groups
+from deadletters.reports.backlog import get_backlog
 from queues.core.sources import PERSPECTIVES
 from queues.models import SourcePause
 from tests.support import shell
@@ -439,10 +439,10 @@ def test_repeating_a_decision_extends_it_to_the_users_sources(member, admin_user
 
 def test_mute_does_not_hide_sources_that_join_later_from_the_overview(member):
     change_group(group_id=get_group(create_in_group(INBOX)).pk, user=member, changes=MUTE)
-    assert not get_top_groups(None, now=timezone.now())
+    assert not get_backlog(now=timezone.now()).needing_person
 
     create_in_group(OUTBOX)
-    assert [row.is_muted for row in get_top_groups(None, now=timezone.now())] == [False]
+    assert [row.sources for row in get_backlog(now=timezone.now()).needing_person] == [[OUTBOX]]
 
 
 @pytest.mark.parametrize(("changes", "label", "action"), [(HOLD, "Held", "release"), (FIXED, "Fixed", "reopen")])

@@ -209,11 +209,12 @@ def test_query_counts_do_not_grow_with_rows(page, operator):
     assert query_counts[0] == query_counts[1]
 
 
-@pytest.mark.parametrize("name", ["summary", "failures", "groups", "runs", "subjects", "builds"])
+@pytest.mark.parametrize("name", ["summary", "failures", "groups", "recovered", "runs", "subjects", "builds"])
 def test_hostile_text_is_escaped_and_masked(page, name):
     text = "<script>alert(1)</script> password=hunter2"
     letter = create_letter_aged(1, error=f"X: {text}", message_type=text, subjects=[(text, text)], generation=text)
     create_run([letter], state=RunState.RUNNING, scope_label=text, actor=text)
+    create_letter_aged(90, error=f"X: {text}", status=RecoveryStatus.RECOVERED)
     Generation.objects.create(service=text, build=text)
     rollup.roll_up()
 

@@ -105,12 +105,26 @@ def test_a_lead_is_warned_while_a_channel_refuses_a_notification(lead, settings)
 
         drain("wh_outbox")
 
-    assert [lead.get(link).status_code for link in get_links(lead.get(OVERVIEW), "#failing-alerts a")] == [200, 200]
+    assert [lead.get(link).status_code for link in get_links(lead.get(OVERVIEW), "#failing-alerts a")] == [200]
 
 
 @pytest.mark.parametrize(("status", "is_shown"), [(RecoveryStatus.PENDING, True), (RecoveryStatus.RECOVERED, False)])
 def test_the_warning_lasts_while_a_notification_is_an_open_letter(lead, settings, status, is_shown):
     settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"hook": "json://127.0.0.1:9"}}
-    create_letter(message_type="deadletters.Alert", status=status)
+    create_letter(message_type="deadletters.Alert", destination="alert:hook", status=status)
 
     assert bool(select(lead.get(OVERVIEW), "#failing-alerts")) is is_shown
+
+
+def test_every_user_sees_a_failing_channel_until_that_channel_works(page, settings):
+    with receive_webhooks() as (url, _received):
+        settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"hook": url, "other": url}}
+        create_letter(message_type="deadletters.Alert", destination="alert:hook")
+        for channel in ("other", "hook"):
+            (notice,) = select(get_section(page, "summary"), "#failing-alerts .notice")
+            assert "127.0.0.1" not in str(notice)
+
+            AlertRule.objects.create(name=channel, kind="spike", channel=channel)
+            channels.send(channel, channels.Notification(title="Test", body="Test"))
+
+    assert not select(get_section(page, "summary"), "#failing-alerts")

@@ -1,0 +1,212 @@
+"""The overview's lists of groups: those that need a person, those that automation handles, and those recovered."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import NamedTuple
+from uuid import UUID
+
+from deadletters.display import visits
+from deadletters.groups.queries import counts, lookup, sources
+from deadletters.groups.queries.waits import GroupWait, count_waits
+from deadletters.lifecycle import HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED, Decision
+from deadletters.models import Disposition, FailureGroup
+from queues.db import fetch_all
+
+MAX_GROUPS = 200
+"""The number of groups whose letters are examined, most recently seen first."""
+TOP_GROUPS = 5
+RECENT_PERIOD = timedelta(hours=24)
+MAX_RECOVERIES = 10_000
+"""The number of latest recoveries among which the successful ones are counted."""
+
+_UNFINISHED_SQL = f"""
+SELECT g.group_id
+  FROM deadletters_group_totals t
+  JOIN deadletters_group_fingerprints f USING (fingerprint, version)
+  JOIN deadletters_failure_groups g USING (group_id)
+ WHERE t.recovery_status IN ({OPEN}, {RECOVERING}, {HELD}) AND t.n > 0 AND %(source)s IN ('', t.source_table)
+   AND t.operator_disposition <> {Disposition.HOLD_INDEFINITELY}
+   AND NOT deadletters_is_muted(
+           g.muted_until, g.muted_until_generation, g.muted_sources, ARRAY[t.source_table], %(now)s)
+ GROUP BY g.group_id ORDER BY g.last_seen_at DESC, g.group_id LIMIT %(limit)s
+"""  # noqa: S608 - built from constants
+
+# Returns at least one row, which has no group if nothing was recovered.
+_RECOVERED_SQL = f"""
+WITH ended AS MATERIALIZED (
+    SELECT dead_letter_id, outcome, recovery_ended_at FROM deadletters_occurrences
+     WHERE recovery_ended_at >= %(since)s ORDER BY recovery_ended_at DESC LIMIT %(limit)s
+), by_group AS (
+    SELECT f.group_id, min(l.dead_lettered_at) AS failed_since, max(e.ended_at) AS ended_at,
+           count(*) FILTER (WHERE l.recovery_status = {RECOVERED}) AS recovered,
+           count(*) FILTER (WHERE l.recovery_status = {REDELIVERED}) AS redelivered
+      FROM (SELECT dead_letter_id, max(recovery_ended_at) AS ended_at FROM ended
+             WHERE outcome IN ('recovered', 'redelivered') GROUP BY 1) e
+     CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters l WHERE l.dead_letter_id = e.dead_letter_id LIMIT 1) l
+      JOIN deadletters_group_fingerprints f
+        ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
+     WHERE l.recovery_status IN ({RECOVERED}, {REDELIVERED}) AND %(source)s IN ('', l.source_table)
+     GROUP BY 1
+)
+SELECT * FROM (SELECT count(*) AS scanned FROM ended) s LEFT JOIN by_group ON true
+ ORDER BY recovered + redelivered DESC, group_id
+"""  # noqa: S608 - built from constants
+
+
+@dataclass(frozen=True, kw_only=True)
+class BacklogRow:
+    """The letters of a group that need a person, or those that automation handles.
+
+    Attributes:
+        waits: The waits of these letters. `other_waits` are those of the group's other letters.
+        source: The only source that is counted, or None for all. `all_sources` counts the whole group.
+        is_unread: The group appeared or regressed after the user's previous visit.
+    """
+
+    group: FailureGroup
+    waits: Sequence[GroupWait]
+    other_waits: Sequence[GroupWait]
+    source: str | None
+    all_sources: counts.LetterCounts
+    is_unread: bool
+
+    @property
+    def by_status(self) -> Counter[int]:
+        return Counter(self.all_sources.by_source.get(self.source, {}) if self.source else self.all_sources.by_status)
+
+    @property
+    def open(self) -> int:
+        return self.by_status[OPEN]
+
+    @property
+    def unfinished(self) -> int:
+        return sum(self.by_status[status] for status in UNRESOLVED)
+
+    @property
+    def is_lower_bound(self) -> bool:
+        return _is_sampled(self.waits) and _is_sampled(self.other_waits)
+
+    @property
+    def letters(self) -> int:
+        """The number of letters. If only these were sampled, they are the rest of the group's unfinished letters."""
+        examined = sum(wait.letters for wait in self.waits)
+        if _is_sampled(self.waits) and not self.is_lower_bound:
+            return max(examined, self.unfinished - sum(wait.letters for wait in self.other_waits))
+        return examined
+
+    @property
+    def reasons(self) -> list[GroupWait]:
+        """The largest wait of each decision."""
+        by_decision: dict[Decision, GroupWait] = {}
+        for wait in self.waits:
+            by_decision.setdefault(wait.decision, wait)
+        return list(by_decision.values())
+
+    @property
+    def types(self) -> list[str]:
+        return list(dict.fromkeys(wait.message_type for wait in self.waits))
+
+    @property
+    def sources(self) -> list[str]:
+        return list(dict.fromkeys(wait.source for wait in self.waits))
+
+    @property
+    def newest(self) -> GroupWait:
+        return max(self.waits, key=lambda wait: wait.last_failed_at)
+
+    @property
+    def run_id(self) -> UUID | None:
+        return next((wait.run_id for wait in self.waits if wait.run_id), None)
+
+    @property
+    def has_all_open_letters(self) -> bool:
+        """True if recovering the group's open letters would send none that this row leaves out."""
+        return all(wait.decision in (Decision.HELD, Decision.GROUP_HELD) for wait in self.other_waits)
+
+
+def _is_sampled(waits: Sequence[GroupWait]) -> bool:
+    return any(wait.is_lower_bound for wait in waits)
+
+
+class Backlog(NamedTuple):
+    """The groups with unfinished letters, which can be in both lists. `is_partial` if there are over `MAX_GROUPS`."""
+
+    needing_person: Sequence[BacklogRow]
+    automatic: Sequence[BacklogRow]
+    is_partial: bool
+
+
+def get_backlog(*, now: datetime, source: str | None = None, previous_visit: datetime | None = None) -> Backlog:
+    """Return the unmuted groups: first those whose letters failed within `RECENT_PERIOD`, and then the largest."""
+    found = fetch_all(_UNFINISHED_SQL, {"source": source or "", "now": now, "limit": MAX_GROUPS + 1})
+    group_ids = [row.group_id for row in found[:MAX_GROUPS]]
+    groups = lookup.get_groups_with_notes(group_ids)
+    waits = count_waits(group_ids, source=source, now=now)
+    letter_counts = counts.count_by_group(group_ids)
+    if source and previous_visit:
+        changes = sources.get_changes(source, previous_visit, limit=MAX_GROUPS, group_ids=group_ids)
+        unread = {*changes.new, *changes.regressed}
+    else:
+        unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
+
+    def list_rows(chosen: set[GroupWait]) -> list[BacklogRow]:
+        rows = [
+            BacklogRow(
+                group=group,
+                waits=[wait for wait in waits[group.pk] if wait in chosen],
+                other_waits=[wait for wait in waits[group.pk] if wait not in chosen],
+                source=source,
+                all_sources=letter_counts[group.pk],
+                is_unread=group.pk in unread,
+            )
+            for group in groups
+            if chosen.intersection(waits[group.pk])
+        ]
+        return sorted(rows, key=lambda row: (row.newest.last_failed_at < now - RECENT_PERIOD, -row.letters))
+
+    all_waits = [wait for group_waits in waits.values() for wait in group_waits]
+    return Backlog(
+        needing_person=list_rows({wait for wait in all_waits if wait.needs_person}),
+        automatic=list_rows({wait for wait in all_waits if wait.is_automatic}),
+        is_partial=len(found) > MAX_GROUPS,
+    )
+
+
+class RecoveredGroup(NamedTuple):
+    """The letters of a group whose recovery has ended recently. The first of them failed at `failed_since`."""
+
+    group: FailureGroup
+    recovered: int
+    redelivered: int
+    failed_since: datetime
+    ended_at: datetime
+
+
+class Recoveries(NamedTuple):
+    """The totals of all groups, and the largest groups. `is_partial` if `MAX_RECOVERIES` was reached."""
+
+    recovered: int
+    redelivered: int
+    rows: Sequence[RecoveredGroup]
+    other_groups: int
+    is_partial: bool
+
+
+def get_recoveries(*, now: datetime, source: str | None = None) -> Recoveries:
+    """Count the letters whose recovery succeeded within `RECENT_PERIOD`, unless they have been reopened since."""
+    found = fetch_all(_RECOVERED_SQL, {"source": source or "", "since": now - RECENT_PERIOD, "limit": MAX_RECOVERIES})
+    rows = [row for row in found if row.group_id]
+    groups = FailureGroup.objects.in_bulk([row.group_id for row in rows[:TOP_GROUPS]])
+    return Recoveries(
+        recovered=sum(row.recovered for row in rows),
+        redelivered=sum(row.redelivered for row in rows),
+        rows=[
+            RecoveredGroup(groups[row.group_id], row.recovered, row.redelivered, row.failed_since, row.ended_at)
+            for row in rows
+            if row.group_id in groups
+        ],
+        other_groups=len(rows) - len(groups),
+        is_partial=found[0].scanned == MAX_RECOVERIES,
+    )
