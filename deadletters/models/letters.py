@@ -339,7 +339,7 @@ class DeadLetter(models.Model):
                 fields=["original_id"],
                 condition=Q(original_id__isnull=False),
             ),
-            # For alerts and the overview. Operators' and groups' holds do not slow down their scans.
+            # For the system's holds. Operators' and groups' holds do not slow down its scans.
             models.Index(
                 name="wh_dead_letters_system_holds",
                 fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],

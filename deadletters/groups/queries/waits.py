@@ -19,7 +19,7 @@ from deadletters.models.letters import WAIT_KEY_SQL
 from deadletters.policies.waits import list_waits
 from queues.db import fetch_all, uuid_array
 
-SAMPLE_SIZE = 1_000
+SAMPLE_SIZE = 200
 """The letters that one call examines. The kinds share them, but each gets at least two."""
 MAX_KINDS = 1_000
 """The kinds that are read for each fingerprint."""
