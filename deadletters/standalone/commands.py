@@ -14,7 +14,14 @@ from granian.constants import Interfaces
 
 from deadletters.standalone import prepare
 from deadletters.standalone.embedded.exceptions import StartupError
-from deadletters.standalone.environment import DEFAULT_PORT, check_port, env, get_bind_address
+from deadletters.standalone.environment import (
+    DEFAULT_PORT,
+    DEMO_QUEUE,
+    check_port,
+    env,
+    get_bind_address,
+    is_demo_enabled,
+)
 from queues.conf import conf
 
 WEB_THREADS = 8
@@ -49,7 +56,7 @@ def worker(arguments: Sequence[str]) -> None:
     """Run a Celery worker. It consumes every queue unless `arguments` contains `--queues`."""
     _require("DATABASE_URL", "CELERY_BROKER_URL")
     prepare.load_settings()
-    queues = ",".join(conf().get_celery_queues())
+    queues = ",".join(conf().get_celery_queues() + ([DEMO_QUEUE] if is_demo_enabled() else []))
     defaults = ["--queues", queues, "--hostname", f"worker-{os.getpid()}@%h", "--without-mingle", "--without-gossip"]
     _exec_celery("worker", *defaults, *arguments)
 

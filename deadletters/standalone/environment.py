@@ -25,6 +25,7 @@ FALSE = ("0", "off", "false", "no", "")
 MIN_SECRET_KEY_LENGTH = 50
 ADMIN_USERNAME = "admin"
 DEFAULT_PORT = 8300
+DEMO_QUEUE = "shop"
 INVALID_ALERT_URL = (
     "DEADLETTERS_ALERT_URL: use an Apprise URL, such as slack://A/B/C or, for a webhook, jsons://host/path."
 )

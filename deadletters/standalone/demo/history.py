@@ -317,7 +317,7 @@ def _describe_task(
             "content_encoding": "utf-8",
             ORIGINAL_PROPERTY: {"broker": describe_broker(app)},
         },
-        destination=app.conf.task_default_queue,
+        destination=task.queue,
         imported_from="worker@shop",
         failure=failure,
         reason=SourceReason.TASK_RAISED,

@@ -10,6 +10,7 @@ import pytest
 from django.db import connection
 
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.standalone import commands
 from deadletters.standalone.demo import outages
 from deadletters.standalone.demo.handlers import pictures
 from deadletters.standalone.demo.models import CustomerBalance, FailedOrder, OrderTotal
@@ -192,3 +193,15 @@ def test_plain_celery_task_fails_only_during_its_outage(set_time: Callable[[floa
 
     set_time(NO_OUTAGE)
     assert task.apply().successful()
+
+
+@pytest.mark.parametrize(("demo", "expected"), [("on", {"shop", "inbox"}), ("off", {"inbox"})])
+def test_worker_consumes_the_queues_of_new_and_earlier_tasks(monkeypatch, demo, expected) -> None:
+    arguments: list[str] = []
+    monkeypatch.setenv("DEADLETTERS_DEMO", demo)
+    monkeypatch.setattr(commands, "_exec_celery", lambda *given: arguments.extend(given))
+
+    commands.worker([])
+
+    consumed = set(arguments[arguments.index("--queues") + 1].split(","))
+    assert consumed & {award_loyalty_points.queue, "inbox"} == expected

@@ -42,6 +42,7 @@ def test_history_spans_a_week_and_can_be_recovered(operator, settings, client) -
     assert FailureGroup.objects.count() == len(INCIDENTS) + 3
     tasks = DeadLetter.objects.filter(source_table="celery")
     assert DeadLetterSubject.objects.filter(dead_letter_id__in=tasks, type="order").count() == TASK_INCIDENT.count
+    assert set(tasks.values_list("destination", flat=True)) == {"shop"}
     assert tasks.filter(source_reason="worker_died").count() == len(KILLED_REPORTS)
     assert set(tasks.values_list("source_reason", flat=True)) == {"task_raised", "worker_died"}
     (call,) = set(tasks.filter(message_type="shop.refresh_exchange_rate").values_list("origin__call", flat=True))
