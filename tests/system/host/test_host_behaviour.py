@@ -287,8 +287,8 @@ def test_documented_backup_can_be_restored(host):
         assert replace(host, database=restored).query("SELECT n FROM deadletters_group_totals") == [(1,)]
         host.append("mysite/settings.py", f"DATABASES['default']['NAME'] = {restored!r}")
         assert "queues.W010" not in host.manage("check", "--database", "default").stderr
-        for command in read_guide_block("After a restore", "backup.md").splitlines():
-            host.manage(*command.removeprefix("python manage.py ").split())
+        for command in read_guide_block("After a restore", "backup.md").split("&&"):
+            host.manage(*command.strip().removeprefix("python manage.py ").split())
         statuses = replace(host, database=restored).query("SELECT recovery_status FROM wh_dead_letters")
         assert statuses == [(RecoveryStatus.HELD,)]
 

@@ -1,0 +1,74 @@
+"""The guides' upgrade and restore commands stop at the first failure, in a script and when they are pasted."""
+
+import os
+import subprocess
+
+import pytest
+
+from tests.support.host_project import read_guide_block
+
+# Records its call, and fails if that is call number $FAILING_STEP.
+PROGRAM = """#!/bin/sh
+echo "${0##*/} $*" >> calls
+[ "$(wc -l < calls)" -ne "$FAILING_STEP" ]
+"""
+SHELLS = {"script": ["sh"], "pasted": ["bash", "--norc", "-i"]}
+
+
+@pytest.fixture(params=SHELLS)
+def run_block(request, tmp_path):
+    """Return a function that runs commands, and returns their exit status and the calls that they made."""
+    for name in ("systemctl", "deadletters", "pip", "python", "pg_dump", "docker", "cat", "cp"):
+        (tmp_path / name).write_text(PROGRAM)
+        (tmp_path / name).chmod(0o755)
+
+    def run(block, failing_step=0):
+        (tmp_path / "calls").write_text("")
+        environment = {"PATH": f"{tmp_path}:{os.defpath}", "HOME": str(tmp_path), "DATABASE_URL": "postgresql://"}
+        result = subprocess.run(
+            SHELLS[request.param],
+            input=f"{block}status=$?\nfalse\necho $status\n",  # The shell must stay open, also after a later failure.
+            env=environment | {"FAILING_STEP": str(failing_step)},
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            check=True,
+            start_new_session=True,
+            timeout=60,
+        )
+        return int(result.stdout), (tmp_path / "calls").read_text().splitlines()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("page", "title", "steps"),
+    [
+        ("deploy.md", "Upgrade", 4),
+        ("deploy.md", "Move", 3),
+        ("upgrade.md", "Upgrade", 6),
+        ("upgrade.md", "Upgrade the containers", 3),
+        ("upgrade.md", "Upgrade a client", 3),
+        ("upgrade.md", "Upgrade the servers", 3),
+        ("backup.md", "After a restore", 2),
+    ],
+)
+def test_nothing_runs_after_a_failed_step(run_block, page, title, steps):
+    block = read_guide_block(title, page)
+    status, calls = run_block(block)
+    assert (status, len(calls)) == (0, steps)
+
+    for step in range(1, steps + 1):
+        status, calls = run_block(block, failing_step=step)
+        assert (status, len(calls)) == (1, step)
+
+
+@pytest.mark.parametrize(("failing_step", "steps"), [(0, 4), (2, 2)])
+def test_first_release_is_upgraded_only_after_its_own_kind_of_backup(run_block, failing_step, steps):
+    lines = read_guide_block("Upgrade", "deploy.md").splitlines(keepends=True)
+    lines[1] = read_guide_block("Back up 0.1.0", "deploy.md")
+
+    _status, calls = run_block("".join(lines), failing_step)
+
+    assert len(calls) == steps
+    assert "pg_dump" in calls[1]
