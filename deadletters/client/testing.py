@@ -35,7 +35,8 @@ def replay(
         accept_logged_errors: Return the result even if the task logs an error.
 
     Raises:
-        CannotReplay: A file is invalid, or the call needs `allow_pickle` or `by_position`.
+        CannotReplay: A file is invalid, the call needs `allow_pickle` or `by_position`, or it returned with
+            masked arguments, which proves no fix.
         NoHandler: The app does not have the task.
     """
     if not isinstance(app, Celery):

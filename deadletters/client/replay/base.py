@@ -6,7 +6,8 @@ from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass
 
-from deadletters.client.replay.exports import Export
+from deadletters.client.replay.exports import NO_VERDICT, Export
+from deadletters.common.exceptions import CannotReplay
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,12 +44,16 @@ class Replay:
         return result
 
     def run_in_test(self) -> object:
-        """Like `run`, but an exception gets notes about the masked values."""
+        """Like `run`, but an exception gets notes about the masked values, and a return with any raises CannotReplay."""
         try:
-            return self.run()
+            result = self.run()
         except Exception as error:
             add_notes(error, *self.export.describe_differences())
             raise
+        if self.export.has_masked_input():
+            advice = "Replace them with test values in the file, or pass the unmasked payload as `payload`."
+            raise CannotReplay(" ".join([NO_VERDICT, advice, *self.export.describe_differences()]))
+        return result
 
 
 def add_notes(error: BaseException, *notes: str) -> None:

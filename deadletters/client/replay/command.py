@@ -3,11 +3,12 @@
 import json
 import pdb
 import re
+import shlex
 import sys
 import traceback
 from argparse import ArgumentParser, Namespace
 from bdb import BdbQuit
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
 from itertools import zip_longest
 from typing import Any
@@ -16,7 +17,7 @@ from uuid import UUID
 from celery import Celery
 
 from deadletters.client.replay.base import Replay
-from deadletters.client.replay.exports import read_export
+from deadletters.client.replay.exports import NO_VERDICT, Export, read_export
 from deadletters.client.replay.tasks import prepare_task
 from deadletters.common.calls import remove_quoted_arguments
 from deadletters.common.exceptions import CannotReplay
@@ -25,8 +26,10 @@ from deadletters.common.stack_traces import clean_error_text, parse_error_text
 from deadletters.common.stack_traces.python import starts_with_summary
 from deadletters.common.text import MASK, escape_controls
 
-EXIT_CODES = {"succeeded": 0, "failed_same": 1, "failed_differently": 3}
-EXIT_HELP = "exits with 0 if it returns, 1 if it fails in the same way and 3 if it fails differently"
+EXIT_CODES = {"succeeded": 0, "failed_same": 1, "inconclusive": 2, "failed_differently": 3}
+EXIT_HELP = (
+    "exits with 0 if it returns, 1 if it fails in the same way, 3 if it fails differently and 2 without a verdict"
+)
 HELP = f"run the Celery task of an exported letter here, without a rollback; {EXIT_HELP}"
 
 _COMPARED_WORDS = 100
@@ -57,15 +60,23 @@ def handle(app: Celery, options: Namespace) -> int:
     replay = prepare_task(app, read_export(options.file, options.letter, options.payload), **get_task_options(options))
     write(f"Replaying {replay.name}. Nothing is rolled back: database writes, emails and all other effects are real.")
     with redirect_stdout(sys.stderr if options.json else sys.stdout):  # The task may print.
-        data, text = run_replay(replay, write, debug=options.pdb)
+        command = ["python", "-m", "deadletters.client", "replay", f"--app={options.app}"]
+        data, text = run_replay(replay, write, command, options)
     sys.stdout.write(f"{json.dumps(data) if options.json else escape_controls(text)}\n")
     return EXIT_CODES[data["verdict"]]
 
 
 def run_replay(
-    replay: Replay, write: Callable[[str], None], *, debug: bool, mask: Callable[[str], str] = str
+    replay: Replay,
+    write: Callable[[str], None],
+    command: Sequence[str],
+    options: Namespace,
+    *,
+    mask: Callable[[str], str] = str,
 ) -> tuple[dict[str, Any], str]:
     """Make the call, `write` its traceback, and return the verdict as data and as text.
+
+    If masked values may explain the outcome, it also writes the user's `command` and `options` with `--payload`.
 
     Raises:
         CannotReplay: The user cancelled, or the call refused to go on.
@@ -74,7 +85,7 @@ def run_replay(
     for sentence in export.describe_differences():
         write(sentence)
     try:
-        replay.run(has_time_limit=not debug)
+        replay.run(has_time_limit=not options.pdb)
     except CannotReplay:
         raise
     except BdbQuit as exc:
@@ -82,23 +93,35 @@ def run_replay(
     except BaseException as exc:  # As in a worker, SystemExit is a failure like any other.
         error = mask(attribution(exc).text)
         write(mask("".join(traceback.format_exception(exc))))
-        if debug:
+        if options.pdb:
             pdb.post_mortem(exc.__traceback__)
         if isinstance(exc, KeyboardInterrupt):  # The traceback has shown where the code hangs.
             raise CannotReplay("Cancelled.") from exc
 
-    summary, original = (text.partition("\n")[0] for text in (error or "", export.error))
-    if error is None:
-        verdict, text = "succeeded", "Returned without an error."
-    elif is_same_failure(error, export.error):
-        verdict, text = "failed_same", f"Failed in the same way: {summary}"
-    else:
-        verdict = "failed_differently"
-        text = f"Failed differently: {summary}\nThe letter's error was: {original or '(no error recorded)'}"
-        if summary == original:
-            text += "\nIt was raised in another function."
+    verdict, text = _decide_verdict(export, error)
+    if verdict != "failed_same" and export.has_masked_input():
+        letter_id = export.letter["dead_letter_id"]
+        flags = [f"--{name.replace('_', '-')}" for name, is_set in get_task_options(options).items() if is_set]
+        flags += [f"--letter={options.letter}"] if options.letter else []
+        unmasked = shlex.join([*command, options.file, *flags, f"--payload=payload-{letter_id}.bin"])
+        write(f"To use the real values, download the unmasked payload from the letter's page, and run:\n{unmasked}")
     data = {"verdict": verdict, "error": error, "masked": export.find_masked(), "warnings": [*export.find_warnings()]}
     return data, text
+
+
+def _decide_verdict(export: Export, error: str | None) -> tuple[str, str]:
+    """Return a key of `EXIT_CODES` and its explanation."""
+    if error is None and export.has_masked_input():
+        return "inconclusive", NO_VERDICT
+    if error is None:
+        return "succeeded", "Returned without an error."
+    summary, original = (text.partition("\n")[0] for text in (error, export.error))
+    if is_same_failure(error, export.error):
+        return "failed_same", f"Failed in the same way: {summary}"
+    text = f"Failed differently: {summary}\nThe letter's error was: {original or '(no error recorded)'}"
+    if summary == original:
+        text += "\nIt was raised in another function."
+    return "failed_differently", text
 
 
 def is_same_failure(error: str, original: str) -> bool:

@@ -24,6 +24,7 @@ PICKLE_WARNING = (
     "can publish to its queue or report to its source."
 )
 USE_PAYLOAD = "Download the unmasked payload from the letter's page, and pass it with --payload."
+NO_VERDICT = "No verdict: the code returned, but it received masked values, so it may have skipped its work."
 
 _REQUIRED_FIELDS = {"dead_letter_id": str, "message_id": str, "source": str, "type": str, "attempts": int}
 _OPTIONAL_FIELDS = {
@@ -71,6 +72,13 @@ class Export:
         """Return JSON Pointers to the values that the code receives masked or not at all."""
         payload = self.letter["payload"] if self.body is None else None
         return [*_find_masked(payload, "/payload"), *_find_masked(self.headers, "/metadata/headers")]
+
+    def has_masked_input(self) -> bool:
+        """Return True if the code receives a mask in its payload or arguments, so that a return proves no fix."""
+        payload = self.letter["payload"]
+        if self.has_task and (arguments := read_arguments(payload, "")) is not None:
+            payload = {argument.pointer: argument.value for argument in arguments}  # The workflow is not replayed.
+        return self.body is None and any(_find_masked(payload, "/payload"))
 
     def find_warnings(self) -> Iterator[str]:
         if "metadata" not in self.letter:

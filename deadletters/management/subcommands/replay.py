@@ -16,6 +16,7 @@ from queues.masking.text import mask_text
 from queues.replay import prepare_replay
 from queues.rollback import check_deferred_constraints, roll_back_writes
 
+_COMMAND = ("python", "manage.py", "dead_letters", "replay")
 _DURABLE_ERROR = "RuntimeError: A durable atomic block cannot be nested"
 
 
@@ -40,7 +41,7 @@ def _run(context: Context, replay: Replay) -> int:
     )
     checked = replace(replay, function=partial(_call_in_transaction, replay))
     with roll_back_writes(is_atomic=replay.is_atomic):  # The debugger opens while the writes are still visible.
-        data, text = command.run_replay(checked, context.write_message, debug=context.options.pdb, mask=mask_text)
+        data, text = command.run_replay(checked, context.write_message, _COMMAND, context.options, mask=mask_text)
         if data["error"] and any(connection.closed_in_transaction for connection in connections.all()):
             context.write_message(
                 "The database connection was closed, and a replay cannot reopen it. If the code calls "

@@ -25,6 +25,7 @@ from kombu import compression, serialization
 from deadletters.client import report_failure
 from deadletters.client.__main__ import main
 from deadletters.client.replay.command import is_same_failure
+from deadletters.common.exceptions import CannotReplay
 from deadletters.common.failures.failure import attribution
 from deadletters.connectors import SourceKind
 from deadletters.connectors.registry import get_connector
@@ -85,7 +86,9 @@ def replay_function(handlers, export):
 
 
 @pytest.mark.parametrize(("is_async", "atomic"), [(False, True), (True, True), (False, False)])
-def test_three_verdicts_leave_no_writes(handlers, export, django_capture_on_commit_callbacks, is_async, atomic):
+def test_three_verdicts_leave_no_writes(
+    handlers, export, tmp_path, django_capture_on_commit_callbacks, is_async, atomic
+):
     def handle(message):
         CALLS.append(message)
         return charge(message.payload["currency"])
@@ -105,12 +108,13 @@ def test_three_verdicts_leave_no_writes(handlers, export, django_capture_on_comm
         RATES["CHF"] = 2
         different = run("replay", path)
         RATES["fee"] = 3
-        fixed = run("replay", path, "--json")
+        (tmp_path / "payload").write_text('{"currency": "CHF"}')
+        fixed = run("replay", path, "--json", "--payload=payload")
 
     assert (same.code, same.out) == (1, "Failed in the same way: KeyError: 'CHF'\n")
     assert (different.code, different.out.splitlines()[0]) == (3, "Failed differently: KeyError: 'fee'")
     masked = ["/payload/card/password", "/metadata/headers/authorization"]
-    assert parse_json_lines(fixed) == [{"verdict": "succeeded", "error": None, "masked": masked, "warnings": []}]
+    assert parse_json_lines(fixed) == [{"verdict": "succeeded", "error": None, "masked": masked[1:], "warnings": []}]
     assert (fixed.code, callbacks, Group.objects.filter(name="written").exists()) == (0, [], False)
     assert all(pointer in same.err for pointer in masked)
     original, replayed = CALLS[:2]
@@ -118,7 +122,7 @@ def test_three_verdicts_leave_no_writes(handlers, export, django_capture_on_comm
     assert replayed.payload == original.payload | {"card": {"password": MASK}}
     assert replayed.headers["tenant"] == "a"
 
-    assert testing.replay(path) == 6
+    assert testing.replay(path, payload="payload") == 6
     Group.objects.get(name="written").delete()
     RATES.clear()
     with pytest.raises(KeyError, match="/payload/card/password"):
@@ -342,6 +346,36 @@ def test_task_that_exceeds_its_time_limit_again_fails_in_the_same_way(task_lette
     RATES.update(CHF=2, fee=3)
 
     assert run("replay", path).code == 1
+
+
+def test_return_with_a_masked_argument_has_no_verdict(task_letter, export, tmp_path, capsys):
+    def confirm(self, account, currency):
+        return charge(currency) if account["token"] == SECRET else None
+
+    letter = task_letter(confirm, ({"token": SECRET},))
+    (tmp_path / f"payload-{letter.pk}.bin").write_bytes(letter.envelope_raw)
+    path = export(letter)
+
+    result = run("replay", path, "--json")
+    assert (result.code, parse_json_lines(result)[0]["verdict"]) == (2, "inconclusive")
+    assert run(*shlex.split(result.err.splitlines()[-1])[3:]).code == 1
+    with pytest.raises(CannotReplay, match="/payload/0/0/token"):
+        testing.replay(path)
+    assert main(["replay", str(path), "--app=deadletters.standalone.celery"]) == 2
+    assert main(shlex.split(capsys.readouterr().err.splitlines()[-1])[3:]) == 1
+
+
+def test_return_of_a_handler_with_a_masked_payload_has_no_verdict(handlers, export):
+    handles("test.N")(lambda message: None)
+
+    assert run("replay", export(create_letter(message_type="test.N"), payload={"token": MASK})).code == 2
+
+
+def test_mask_in_a_later_step_does_not_affect_the_verdict(task_letter, export):
+    RATES["fee"] = 3
+    payload = [[], {"currency": "fee"}, {"chain": [{"task": "other", "kwargs": {"token": MASK}}]}]
+
+    assert run("replay", export(task_letter(plain_task, ()), payload=payload)).code == 0
 
 
 def test_masked_positional_argument_is_named(task_letter, export):
