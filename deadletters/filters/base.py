@@ -14,7 +14,16 @@ from django.core.exceptions import ValidationError
 from django.utils.datastructures import MultiValueDict
 from django.utils.translation import gettext_lazy as _
 
-from deadletters.filters.fields import MAX_NAME, MAX_TEXT, ChoiceField, TextField, TimeField, parse_time, parse_uuid
+from deadletters.filters.fields import (
+    MAX_NAME,
+    MAX_TEXT,
+    ChoiceField,
+    EndTimeField,
+    TextField,
+    TimeField,
+    parse_time,
+    parse_uuid,
+)
 from deadletters.filters.pagination import AnyCursor, Cursor
 from queues.masking.text import mask_text
 
@@ -225,7 +234,9 @@ class TimeRangeFilter(ListFilter):
     """A filter with a time range, which includes `since` and excludes `until`."""
 
     since: str = term(TimeField(label=_("Since"), help_text=_("Start of the time range, such as 24h or 2026-01-31")))
-    until: str = term(TimeField(label=_("Until"), help_text=_("End of the time range, such as 24h or 2026-01-31")))
+    until: str = term(
+        EndTimeField(label=_("Until"), help_text=_("End of the time range, such as 24h, or its last day"))
+    )
 
     @classmethod
     @cache
@@ -241,6 +252,11 @@ class TimeRangeFilter(ListFilter):
             parse_time(self.since, now) if self.since else None,
             parse_time(self.until, now) if self.until else None,
         )
+
+    def with_absolute_times(self, now: datetime) -> Self:
+        """Return a copy whose range no longer moves with the clock."""
+        since, until = (time.isoformat() if time else "" for time in self.times(now))
+        return replace(self, since=since, until=until)
 
     def frozen_at(self, now: datetime) -> Self:
         """Return a first-page copy with an absolute time range that ends by `now`, so later rows never match."""

@@ -5,7 +5,8 @@ Every field cleans to a string, so that a filter can be written back to a URL, a
 
 import re
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from contextlib import suppress
+from datetime import UTC, date, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -159,6 +160,11 @@ class TimeField(TextField):
             parse_time(value, timezone.now())
 
     def display(self, value: str) -> str:
+        try:
+            local = timezone.localtime(parse_time(value, timezone.now()))
+        except OverflowError:  # Year 1 or 9999 can be out of range in the active time zone.
+            return value
+        exact = local.strftime("%Y-%m-%d %H:%M:%S %Z" if local.second else "%Y-%m-%d %H:%M %Z")
         if age := _RELATIVE_TIME.fullmatch(value):
             count = int(age["count"])
             formats = {
@@ -166,9 +172,15 @@ class TimeField(TextField):
                 "h": ngettext("%(count)s hour ago", "%(count)s hours ago", count),
                 "d": ngettext("%(count)s day ago", "%(count)s days ago", count),
             }
-            return formats[age["unit"]] % {"count": count}
-        try:
-            local = timezone.localtime(parse_time(value, timezone.now()))
-        except OverflowError:  # Year 1 or 9999 can be out of range in the active time zone.
-            return value
-        return local.strftime("%Y-%m-%d %H:%M:%S %Z" if local.second else "%Y-%m-%d %H:%M %Z")
+            relative = formats[age["unit"]] % {"count": count}
+            return f"{relative} ({exact})"
+        return exact
+
+
+class EndTimeField(TimeField):
+    """The exclusive end of a range. A date without a time includes that day, so it becomes the next midnight."""
+
+    def to_python(self, value: Any) -> str:
+        with suppress(ValueError, OverflowError):
+            value = (date.fromisoformat(str(value).strip()) + timedelta(days=1)).isoformat()
+        return super().to_python(value)

@@ -290,6 +290,8 @@ def describe_unconfirmed_calls(run: RecoveryRun) -> str:
 
 
 def _create_run(scope: Scope, plan: Plan, actor: Actor, reason: str, **fields: Any) -> RecoveryRun:
+    if isinstance(scope, Matching):  # The preview must show the boundaries that the snapshot uses.
+        scope = Matching(filters=scope.filters.with_absolute_times(timezone.now()))
     with translation.override("en"):  # Stored text must not depend on the current user's language.
         description = scope.describe()
     return RecoveryRun.objects.create(

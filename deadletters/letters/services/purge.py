@@ -18,6 +18,7 @@ from deadletters.filters import Cursor, LetterFilter
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import listing
 from deadletters.letters.services.changes import clean_reason
+from deadletters.lifecycle import UNRESOLVED
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.subjects.holds import purge_unless_held
 from queues import wakeups
@@ -54,6 +55,15 @@ class PurgeResult:
 
     purged: int
     skipped: Mapping[UUID, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, kw_only=True)
+class PurgeSelection:
+    """A filter with its exact time range, the letters to purge and those that it keeps, as disjoint querysets."""
+
+    filters: LetterFilter
+    letters: Sequence[QuerySet[DeadLetter]]
+    unresolved: Sequence[QuerySet[DeadLetter]]
 
 
 @transaction.atomic
@@ -122,8 +132,8 @@ def purge_letters(
     return PurgeResult(purged=len(purged), skipped=skipped)
 
 
-def select_for_purge(filters: LetterFilter) -> Sequence[QuerySet[DeadLetter]]:
-    """Return the letters that a purge by filter covers, as disjoint querysets.
+def select_for_purge(filters: LetterFilter) -> PurgeSelection:
+    """Return the letters that a purge by filter covers. It covers unresolved letters only if it names their status.
 
     `until` is a minimum age: a letter must have been both dead-lettered and, if it is recovered or given up, resolved
     before that time. Relative times use the database clock. Letters that fail or are resolved after this call are
@@ -140,16 +150,22 @@ def select_for_purge(filters: LetterFilter) -> Sequence[QuerySet[DeadLetter]]:
         When(recovery_status=RecoveryStatus.PERMANENTLY_FAILED, then="given_up_at"),
         When(recovery_status=RecoveryStatus.REDELIVERED, then="redelivered_at"),
     )
-    return [
+    matching = [
         letters.alias(age_from=Greatest("dead_lettered_at", resolved_at)).filter(age_from__lt=until)
         for letters in listing.select_for_action(filters, now=now, include_recovered=True)
     ]
+    kept_statuses = () if filters.status else UNRESOLVED
+    return PurgeSelection(
+        filters=filters,
+        letters=[letters.exclude(recovery_status__in=kept_statuses) for letters in matching],
+        unresolved=[letters.filter(recovery_status__in=kept_statuses) for letters in matching if kept_statuses],
+    )
 
 
 def purge_selection(
     querysets: Sequence[QuerySet[DeadLetter]], *, user: Any, reason: str, unblock_streams: bool = False
 ) -> Iterator[PurgeResult]:
-    """Purge the result of `select_for_purge`, yielding after each committed batch. See `purge_letters` for errors.
+    """Purge the letters of `select_for_purge`, yielding after each committed batch. See `purge_letters` for errors.
 
     The letters of sources that the user may not purge are left out, and are not reported.
     """

@@ -23,7 +23,10 @@ COUNT_CAP = 1_000_000
 
 
 def register(subparsers: Any) -> None:
-    description = "permanently delete dead letters; for resolved letters, --until applies to the time of resolution"
+    description = (
+        "permanently delete dead letters; open and held ones need their IDs or --status; "
+        "for resolved ones, --until applies to the time of resolution"
+    )
     parser = add_subcommand(subparsers, "purge", handle_purge, description)
     parser.add_argument("--unblock-streams", action="store_true", help="unblock streams that the letters are blocking")
     add_comment_option(parser, required=True)
@@ -36,13 +39,14 @@ def handle_purge(context: Context) -> int:
     options = context.options
     filters = get_selection_filter(options)
     arguments = {"user": context.user, "reason": options.comment, "unblock_streams": options.unblock_streams}
-    selection = [DeadLetter.objects.filter(pk__in=options.ids)] if filters is None else select_for_purge(filters)
+    matching = None if filters is None else select_for_purge(filters)
+    selection = matching.letters if matching else [DeadLetter.objects.filter(pk__in=options.ids)]
     authorize_selection(context.user, permissions.PURGE, *selection)
     sources = get_allowed_sources(context.user, permissions.PURGE)
     left_out = [] if sources.is_all else [letters.exclude(sources.as_filter()) for letters in selection]
     # Both iterators are lazy: nothing is deleted before the user confirms.
     results: Iterator[PurgeResult]
-    if filters is None:
+    if matching is None:
         refused = {pk for letters in left_out for pk in letters.values_list("pk", flat=True)}
         ids = [pk for pk in options.ids if pk not in refused]
         count = len(ids)
@@ -51,7 +55,10 @@ def handle_purge(context: Context) -> int:
     else:
         count = listing.count_capped([letters.filter(sources.as_filter()) for letters in selection], COUNT_CAP)
         results = purge_selection(selection, **arguments)
-        context.write_message(filters.describe())
+        context.write_message(matching.filters.describe())
+        if matching.unresolved and (kept := listing.count_capped(matching.unresolved, COUNT_CAP)):
+            advice = "To purge those, use --all with --status=open or --status=held."
+            context.write_message(f"Keeping {kept:,} unresolved letter{pluralize(kept)}. {advice}")
     skipped = listing.count_capped(left_out, COUNT_CAP) if left_out else 0
     if skipped:
         limit = describe_sources(sources.names or ())

@@ -73,7 +73,9 @@ class SelectionForm(forms.Form):
         self.selection = scope = parse_selection(self.params)
         now = database_now()
         if isinstance(scope, Matching):
-            scope = Matching(filters=scope.filters.frozen_at(min(self.cleaned_data["requested_at"], now)))
+            requested_at = min(self.cleaned_data["requested_at"], now)
+            self.selection = Matching(filters=scope.filters.with_absolute_times(requested_at))
+            scope = Matching(filters=scope.filters.frozen_at(requested_at))
         self.with_recovering = bulk.adds_recovering(scope, self.cleaned_data["action"])
         self.ids = bulk.resolve_selection(scope, now=now, with_recovering=self.with_recovering)
 

@@ -332,7 +332,7 @@ def test_purge_by_id_and_filter(set_stdin):
     assert parse_json_lines(run("purge", first.pk, "--comment=requested", "--yes", "--json")) == [
         {"purged": 1, "skipped": 0}
     ]
-    result = run("purge", "--all", "--type=a.A", "--comment=requested", "--yes")
+    result = run("purge", "--all", "--type=a.A", "--status=open", "--comment=requested", "--yes")
     assert (result.code, "2 purged" in result.out) == (0, True)
     assert DeadLetter.objects.get() == other
     assert OperatorAction.objects.filter(action="purge").count() == len(others) + 1
@@ -378,11 +378,27 @@ def test_purge_requires_selection_and_confirmation(set_stdin, args):
     assert DeadLetter.objects.count() == 1
 
 
-def test_purge_everything(set_stdin):
+@pytest.mark.parametrize("selection", [["--everything"], ["--all", "--until=0m"], ["--all", "--source=inbox"]])
+def test_purge_keeps_unresolved_letters_unless_it_names_their_status(selection):
+    for status in RecoveryStatus:
+        create_letter(status=status)
+    statuses = DeadLetter.objects.order_by("recovery_status").values_list("recovery_status", flat=True)
+
+    result = run("purge", *selection, "--comment=x", "--yes")
+
+    assert (result.code, "--status" in result.err) == (0, True)
+    assert list(statuses.all()) == [RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD]
+    assert run("purge", "--all", "--status=held", "--comment=x", "--yes").code == 0
+    assert list(statuses.all()) == [RecoveryStatus.PENDING, RecoveryStatus.RECOVERING]
+
+
+@pytest.mark.parametrize("command", [["purge", "--yes", "--comment=x"], ["recover", "--dry-run"]])
+def test_preview_shows_the_end_of_the_last_day(command):
     create_letter()
 
-    assert run("purge", "--everything", "--comment=x", "--yes").code == 0
-    assert not DeadLetter.objects.exists()
+    result = run(*command, "--all", "--until=2026-01-31")
+
+    assert "2026-02-01 00:00 UTC" in result.out + result.err
 
 
 @pytest.mark.parametrize(("reply", "remaining"), [("n", 1), ("y", 0)])

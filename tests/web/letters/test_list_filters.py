@@ -4,6 +4,7 @@ from datetime import timedelta
 from uuid import uuid4
 
 import pytest
+import time_machine
 from django.utils import timezone
 
 from deadletters.groups import rollup
@@ -66,6 +67,25 @@ def test_times_are_entered_and_shown_in_the_viewers_time_zone(page):
 
     assert get_row_ids(response) == [earlier.pk]
     assert "21:30" in get_text(response, "[data-filter=until]")
+
+
+def test_until_includes_the_whole_day_in_the_viewers_time_zone(page):
+    midnight = NOON + timedelta(hours=3)
+    last = create_letter(dead_lettered_at=midnight - timedelta(microseconds=1))
+    create_letter(dead_lettered_at=midnight)
+    page.cookies["deadletters_zone"] = "Asia/Tokyo"
+
+    response = page.get(search(page, "/letters/", "until:2026-01-15").url)
+
+    assert get_row_ids(response) == [last.pk]
+    assert "2026-01-16 00:00 JST" in get_text(response, "[data-filter=until]")
+
+
+def test_age_is_shown_with_its_exact_time(page):
+    with time_machine.travel(NOON, tick=False):
+        response = page.get("/letters/", {"until": "14d"})
+
+    assert "2026-01-01 12:00 UTC" in get_text(response, "[data-filter=until]")
 
 
 def test_type_longer_than_its_index_is_compared_in_full(page):
