@@ -5,6 +5,7 @@ as "user, password, *rest", which is stored as `parameters` in the metadata, bes
 other tasks whose signatures are in the message follow, as in "order_id; shop.login(user, password)".
 
 For masking, the texts of later builds can follow, each after `BUILD_SEPARATOR`. Only the first text names arguments.
+`UNREGISTERED` comes last if a worker has not known the task.
 """
 
 import inspect
@@ -17,6 +18,8 @@ from typing import Any, NamedTuple
 
 MAX_PARAMETERS_LENGTH = 5_000
 BUILD_SEPARATOR = ";;"
+UNREGISTERED = f"{BUILD_SEPARATOR}?"
+"""Masks the positional strings that have no name. Must match `deadletters_get_later_parameters`."""
 _MAX_NAME_LENGTH = 100
 _LINKED_TASK = re.compile(r"; ([\w.:/ -]{1,200})\(([^;()]*)\)")
 _QUOTED_ARGUMENTS = re.compile(r"(Can\\*'t retry .{1,300}?\]) args:.*", re.DOTALL)

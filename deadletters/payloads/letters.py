@@ -21,6 +21,7 @@ from django.db.models import (
     Func,
     IntegerField,
     JSONField,
+    Q,
     QuerySet,
     TextField,
     Value,
@@ -30,7 +31,8 @@ from django.db.models.fields.json import KT, KeyTransform
 from django.db.models.functions import Coalesce, Concat, Left, Substr
 from psycopg import errors
 
-from deadletters.common.calls import BUILD_SEPARATOR, MAX_PARAMETERS_LENGTH
+from deadletters.common.calls import BUILD_SEPARATOR, MAX_PARAMETERS_LENGTH, UNREGISTERED
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.payloads.decoders import describe_decoders
 from deadletters.payloads.masked import MAX_PAYLOAD_BYTES, mask_payload
@@ -66,8 +68,11 @@ LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", ou
 PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
 """The names of a task's positional arguments, with which its payload must be masked. See `common.calls`."""
 _LATER_PARAMETERS = Func("pk", function="deadletters_get_later_parameters", output_field=TextField())
-LETTER_PARAMETERS = Case(When(recoveries_total__gt=0, then=Concat(PARAMETERS, _LATER_PARAMETERS)), default=PARAMETERS)
-"""A letter is also masked with the names of the workers that have refused it."""
+_MAY_HAVE_LATER = (
+    Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
+)
+LETTER_PARAMETERS = Case(When(_MAY_HAVE_LATER, then=Concat(PARAMETERS, _LATER_PARAMETERS)), default=PARAMETERS)
+"""A letter is also masked with the names of the workers that have refused it, and as `UNREGISTERED` if it was."""
 
 
 @dataclass(frozen=True)
@@ -109,6 +114,11 @@ class MaskedLetter:
     def parameters(self) -> str:
         """The names of a task's positional arguments. They are not masked."""
         return str(self._letter.parameters).partition(BUILD_SEPARATOR)[0]
+
+    @property
+    def was_unregistered(self) -> bool:
+        """True if a worker has not known the task, so that positional strings without a name are masked."""
+        return str(self._letter.parameters).endswith(UNREGISTERED)
 
     @cached_property
     def _metadata(self) -> MaskedJSON:

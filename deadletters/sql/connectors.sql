@@ -264,10 +264,11 @@ BEGIN
            row_version = l.row_version + (deadletters_merge_warnings(l.warnings, r.warnings, p_now)
                                               IS DISTINCT FROM deadletters_merge_warnings(l.warnings, NULL, p_now)
                                           OR (r.metadata ? 'parameters' AND NOT l.metadata ? 'parameters')
+                                          OR r.source_reason IS NOT DISTINCT FROM 'unregistered_task'
                                           OR deadletters_set_decoded(l.envelope, r.decoded) <> l.envelope)::integer
       FROM jsonb_to_recordset(p_reports) AS r(
            dead_letter_id uuid, origin jsonb, decoded text, metadata jsonb, message_type text, warnings jsonb,
-           reported_at timestamptz, is_dequeued boolean, token_id bigint)
+           reported_at timestamptz, is_dequeued boolean, token_id bigint, source_reason text)
      WHERE l.dead_letter_id = ANY (v_ids) AND l.dead_letter_id = r.dead_letter_id;
     PERFORM deadletters_dequeue_tokens(p_reports, p_now);
 

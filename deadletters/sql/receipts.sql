@@ -26,12 +26,16 @@ LANGUAGE sql IMMUTABLE AS $$
     SELECT (p_issued_at < p_reopened_at) IS TRUE
 $$;
 
--- Returns the parameter names of the workers that have refused a letter, to append to its own. See common/calls.py.
+-- Returns the parameter names of the workers that have refused a letter, to append to its own, and then UNREGISTERED
+-- if any of its failures was that of an unregistered task. See common/calls.py.
 CREATE FUNCTION deadletters_get_later_parameters(p_letter uuid) RETURNS text LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN array_to_string(ARRAY(
         SELECT ';;' || t.refusal_parameters FROM deadletters_recovery_tokens t
-         WHERE t.dead_letter_id = p_letter AND t.refusal_parameters <> '' GROUP BY 1 ORDER BY max(t.id) DESC LIMIT 20), '');
+         WHERE t.dead_letter_id = p_letter AND t.refusal_parameters <> '' GROUP BY 1 ORDER BY max(t.id) DESC LIMIT 20), '')
+        || CASE WHEN EXISTS (SELECT FROM deadletters_occurrences o
+                              WHERE o.dead_letter_id = p_letter AND o.source_reason = 'unregistered_task')
+                THEN ';;?' ELSE '' END;
 END $$;
 
 -- Returns the token whose refusal explains why a letter is not recovered, or no row. Takes no locks.

@@ -37,7 +37,8 @@ BEGIN
                       deadletters_json_start(coalesce(l.envelope -> 'event_data', l.envelope), p_length), 'UTF8')),
                   deadletters_json_start(l.metadata, p_length),
                   concat(left(l.metadata ->> 'parameters', p_length),
-                         CASE WHEN l.recoveries_total > 0 THEN deadletters_get_later_parameters(l.dead_letter_id) END),
+                         CASE WHEN l.recoveries_total > 0 OR l.occurrence_count > 1 OR l.source_reason = 'unregistered_task'
+                              THEN deadletters_get_later_parameters(l.dead_letter_id) END),
                   CASE WHEN l.envelope_raw IS NOT NULL THEN left(l.envelope ->> 'decoded', p_length) END
             WHERE pg_column_size(l.envelope) + pg_column_size(l.metadata) < p_length OFFSET 0) contents ON true;
 END $$;

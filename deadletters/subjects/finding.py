@@ -35,6 +35,7 @@ class Finding:
         precedes_erasure: Some subject has been erased since the letter last failed.
         reset_at: When the letter's search entry was last reset. A finding is not saved after another reset.
         rules: The rules that match the letter's source and type.
+        was_unregistered: See `MaskedLetter.was_unregistered`.
         problem: Why subjects may be missing, or "".
     """
 
@@ -48,6 +49,7 @@ class Finding:
     reset_at: datetime | None
     rules: Sequence[SubjectRule] = ()
     subjects: list[Subject] = field(default_factory=list)
+    was_unregistered: bool = False
     problem: str = ""
 
 
@@ -123,6 +125,7 @@ def _run_rules(finding: Finding, letter: Any, max_cost: int) -> None:
     size = len(letter.worker_view or letter.payload_start) + len(letter.metadata_start)
     keys = expressions.list_keys(*(rule.expression for rule in finding.rules))
     view = mask_letter(letter, keys)
+    finding.was_unregistered = view.was_unregistered
     document = None
     for rule in finding.rules:
         if size * estimate_growth(rule.expression) > max_cost:

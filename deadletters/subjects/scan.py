@@ -114,11 +114,13 @@ def _list_kept_types(finding: Finding, *, is_arrival: bool) -> list[str]:
     """Return the types of subjects that stay although the rules have not found them again.
 
     Subjects stay if a rule has failed, or if the letter has just failed again. A new failure can replace the headers
-    and properties, so the subjects that came from those also stay in later scans.
+    and properties, so the subjects that came from those also stay in later scans. So do those of an unregistered task,
+    which may have been found before its arguments were masked.
     """
     return [
         rule.subject_type
         for rule in finding.rules
         if finding.problem
+        or finding.was_unregistered
         or (finding.occurrence_count > 1 and (is_arrival or re.search("headers|properties", rule.expression)))
     ]

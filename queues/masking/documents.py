@@ -14,7 +14,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import Any, Self
 
-from deadletters.common.calls import BUILD_SEPARATOR, get_linked_parameters, name_positions
+from deadletters.common.calls import BUILD_SEPARATOR, UNREGISTERED, get_linked_parameters, name_positions
 from deadletters.common.text import make_storable
 from queues.core.json_text import (
     MAX_DEPTH,
@@ -28,7 +28,7 @@ from queues.core.json_text import (
 )
 from queues.masking.text import MASK, MAX_STEPS, TOO_COMPLEX, Budget, find_secret_keys, is_secret_item, mask_text
 
-WALKER_VERSION = 3
+WALKER_VERSION = 4
 """Increase this when a change to this module or to `quoted` changes its results, so that stored views are rebuilt."""
 
 MAX_VALUES = 50_000
@@ -174,6 +174,7 @@ class _Walker:
         masks: How many keys and values have been masked.
         secret_arguments: By their `id()`, the `args` and `kwargs` of tasks, with the indexes or keys of their secrets.
         linked_parameters: The parameters of the tasks whose signatures may be in the document, in each build.
+        masks_unnamed: The task was unregistered, so any positional string without a name may be a secret.
     """
 
     characters: int
@@ -187,10 +188,14 @@ class _Walker:
     hidden_reason: Gap | None = None
     secret_arguments: dict[int, tuple[Any, set[Any]]] = field(default_factory=dict)
     linked_parameters: dict[str, list[str]] = field(default_factory=dict)
+    masks_unnamed: bool = False
 
     def visit_payload(self, payload: Any, parameters: str) -> Any:
         if parameters and isinstance(payload, Mapping | list | tuple):
             call = _get_pairs(payload) or list(zip(("args", "kwargs"), payload, strict=False))
+            self.masks_unnamed = parameters.endswith(UNREGISTERED)
+            if self.masks_unnamed:
+                self.mark_unnamed(call, parameters)
             for text in parameters.split(BUILD_SEPARATOR, _MAX_LATER_BUILDS):
                 self.mark_arguments(call, text)
                 for task, names in get_linked_parameters(text).items():
@@ -219,6 +224,21 @@ class _Walker:
         for part, key, name, _ in arguments:
             if name in secret_names:
                 self.secret_arguments.setdefault(id(part), (part, set()))[1].add(key)
+
+    def mark_unnamed(self, call: Sequence[tuple[Any, Any]], parameters: str = "") -> None:
+        """Find the positional strings that have no name of their own, also in lists. An object has its keys."""
+        pending: list[tuple[Any, int]] = []
+        for member, part in call:
+            if member in ("args", "it") and type(part) in (list, tuple):  # "it" has the rows of Celery's maps.
+                names = name_positions(parameters, len(part))
+                pending += [(part, index) for index, name in enumerate(names) if not name.isidentifier()]
+        while pending:
+            part, index = pending.pop()
+            value = _unwrap(part[index])
+            if type(value) in (list, tuple):
+                pending += [(value, position) for position in range(len(value))]
+            elif isinstance(value, str) and not isinstance(value, Gap):
+                self.secret_arguments.setdefault(id(part), (part, set()))[1].add(index)
 
     def mark_signature(self, pairs: Sequence[tuple[Any, Any]]) -> None:
         """If an object is the Celery signature of a task whose parameters are known, find its secret arguments."""
@@ -266,6 +286,8 @@ class _Walker:
         ]
 
     def visit_object(self, pairs: Sequence[tuple[Any, Any]], depth: int, secrets: Set[Any]) -> dict[Any, Any]:
+        if self.masks_unnamed and depth > 1 and (task := dict(pairs).get("task")):  # A step of the task's workflow.
+            self.mark_unnamed(pairs, self.linked_parameters.get(task, [""])[0] if isinstance(task, str) else "")
         if self.linked_parameters:
             self.mark_signature(pairs)
         siblings = pairs

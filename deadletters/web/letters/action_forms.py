@@ -185,6 +185,7 @@ class EditForm(SendingForm):
     reason = ReasonField(help_text=_("Required to save. Recorded with the new version and in the audit log."))
     previewed = forms.CharField(widget=forms.HiddenInput, required=False)
     version = forms.IntegerField(widget=forms.HiddenInput, required=False)
+    was_unregistered = forms.BooleanField(widget=forms.HiddenInput, required=False)
     lacks_names = forms.BooleanField(widget=forms.HiddenInput, required=False)
 
     def __init__(self, letter: DeadLetter, *args: Any, **kwargs: Any) -> None:
@@ -192,6 +193,7 @@ class EditForm(SendingForm):
         contents = mask_letter(letter)
         self.parameters = contents.parameters
         self.initial.update(version=letter.edited_version or 1, lacks_names=not self.parameters)
+        self.initial["was_unregistered"] = contents.was_unregistered
 
         task = describe_task(letter.message_type, contents)
         self.argument_fields = {}
@@ -218,7 +220,9 @@ class EditForm(SendingForm):
         return str(self.cleaned_data["payload"]).replace("\r\n", "\n")
 
     def has_new_names(self) -> bool:
-        """Return True if a worker has named the arguments meanwhile, which can change the numbers of the masks."""
+        """Return True if a worker has named the arguments or not known the task meanwhile. Both renumber masks."""
+        if self.initial["was_unregistered"] and not self.cleaned_data.get("was_unregistered"):
+            return True
         return bool(self.cleaned_data.get("lacks_names") and self.parameters)
 
     def payload_has_changed(self) -> bool:

@@ -61,7 +61,7 @@ def edit(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     if form.has_conflict and form.payload_has_changed():
         # The numbered masks in the submitted text refer to the secrets of the earlier version.
         context["unsaved_text"] = request.POST.get("payload")
-        current = {name: form.initial[name] for name in ("payload", "version", "lacks_names")}
+        current = {name: form.initial[name] for name in ("payload", "version", "lacks_names", "was_unregistered")}
         form.data = {**dict(form.data.items()), **current}
     if is_valid:
         text, step = form.cleaned_data["payload"], request.POST.get("step")

@@ -5,17 +5,21 @@ from io import StringIO
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.urls import reverse
 
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors import SourceKind
 from deadletters.letters.search import update_index
 from deadletters.letters.services import edit
-from deadletters.models import DeadLetter
+from deadletters.models import DeadLetter, SubjectRule
 from deadletters.payloads.patches import Patch, PatchMismatch
 from deadletters.reports.common_attributes import compare
+from deadletters.subjects.scan import continue_scan
 from queues.masking.text import MASK
 from tests.support.connectors import configure_memory_connector, recover_and_drain
 from tests.support.factories import create_user
 from tests.support.html import get_form_data, get_invalid_fields, get_text, select
+from tests.support.protocol import RemoteWorker
 from tests.support.urls import get_url
 
 pytestmark = pytest.mark.django_db
@@ -207,3 +211,67 @@ def test_names_of_a_replacement_are_not_used(memory, lea):
     memory.fail_again(memory.redelivered[0], type="shop.other", identity="1", parameters="x")
 
     assert "parameters" not in json.loads(DeadLetter.objects.get(pk=letter.pk, occurrence_count=2).metadata)
+
+
+UNREGISTERED = {"parameters": "", "reason": SourceReason.UNREGISTERED_TASK}
+UNNAMED_PLACES = {
+    **FORMATS,
+    "list": {"body": [[[["ann", SECRET]], 42], {}, {}]},
+    "bytes": {"body": [[{"__type__": "bytes", "__value__": SECRET}, 42], {}, {}]},
+    "next step": {"body": [[42], {}, {"chain": [{"task": "shop.mail", "args": [SECRET], "kwargs": {}}]}]},
+}
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("name", UNNAMED_PLACES)
+def test_positional_strings_of_an_unregistered_task_are_hidden(memory, admin_client, name):
+    SubjectRule.objects.create(subject_type="order", expression="args[1]")
+    letter = add(memory, **UNNAMED_PLACES[name], **UNREGISTERED)
+    update_index()
+
+    views = ("deadletters:letter_detail", "deadletters:letter_export", "admin:deadletters_deadletter_change")
+    texts = [admin_client.get(reverse(view, args=[letter.pk])).text for view in views]
+    for text in (*texts, run("show", letter.pk, "--json")):
+        assert SECRET not in text
+        assert "shop.login" in text
+    assert str(letter.pk) not in run("list", f"--payload={SECRET}")
+    assert str(letter.pk) not in run("list", f"--attribute=payload[][]={SECRET}")
+    assert str(letter.pk) in run("list", "--attribute=payload" + (".args[]=42" if name == "protocol 1" else "[][]=42"))
+
+
+def test_edit_of_an_unregistered_task_keeps_its_hidden_strings(memory, tmp_path):
+    letter = add(memory, **UNREGISTERED)
+    draft = run("edit", letter.pk, "--show")
+    (tmp_path / "draft").write_text(draft.replace("42", "43"))
+
+    run("edit", letter.pk, f"--file={tmp_path / 'draft'}", "--comment=Wrong order")
+
+    assert SECRET not in draft
+    assert get_body(letter)[0] == ["ann", SECRET, 43]
+
+
+def report(worker, reason, **fields):
+    return worker.fail(
+        id="1", type="shop.login", headers=HEADERS, body=json.dumps([ARGS, {}, {}]), source_reason=reason, **fields
+    )
+
+
+@pytest.mark.parametrize(("parameters", "user"), [("", MASK), ("*args", MASK), (PARAMETERS, "ann")])
+def test_later_failure_shows_only_the_strings_that_it_names(parameters, user):
+    worker = RemoteWorker()
+    report(worker, "unregistered_task")
+    letter = report(worker, "task_raised", parameters=parameters)
+
+    assert json.loads(run("show", letter.pk, "--json"))["payload"][0] == [user, MASK, 42]
+
+
+def test_subjects_stay_when_their_arguments_become_hidden():
+    worker = RemoteWorker()
+    SubjectRule.objects.create(subject_type="customer", expression="args[0]")
+    report(worker, "task_raised")
+    letter = report(worker, "unregistered_task")
+
+    SubjectRule.objects.create(subject_type="order", expression="args[1:]")
+    continue_scan()
+
+    assert set(letter.subjects.values_list("type", "id")) == {("customer", "ann"), ("order", "42")}
