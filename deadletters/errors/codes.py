@@ -5,6 +5,7 @@ A rule must not match the message's data: it needs a label, or a form that only 
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 
 from deadletters.common.stack_traces import ParsedException
 from deadletters.errors.normalize import normalize_message
@@ -62,9 +63,46 @@ _PREAMBLE = re.compile(r".*(?:(?:port \*|socket \*|verify) failed|caused error):
 _OBJECT_NAME = re.compile(r"\b(table|column|index) \w+")
 _FIRST_WORDS = re.compile(r"(?:[A-Za-z]+\b ?){0,4}")
 
+# UnknownProduct or CouponNotFound. Such a class already names the problem, so its `code` is that of the thing.
+_NOT_A_THING = "(?i:error|exception|fail|fault|status|response|re(?:ply|quest|sult|turn)|exit|api|http|server)"
+_LOOKUP_TYPE = re.compile(
+    rf"(?:Unknown|NoSuch|Unsupported|Unrecogni[sz]ed|Missing|Duplicate)(?!{_NOT_A_THING})[A-Z]\w*"
+    r"|\w+(?:NotFound|DoesNotExist|AlreadyExists|NotSupported)(?:Error|Exception)?|\w*OutOfStock\w*"
+)
+# InvalidCoupon or CouponExpired. Here the code can also be a reason, such as 51 or "too_short".
+_REJECTION_TYPE = re.compile(
+    rf"(?:Invalid|Expired)(?!{_NOT_A_THING})[A-Z]\w*|\w+(?:Expired|Discontinued)(?:Error|Exception)?"
+)
+_LOOKUP_MESSAGE = re.compile(
+    rf"""(?:unknown|no[ ]such|unsupported)[ ](?!{_NOT_A_THING})[a-z]+(?:[ ]code)?:?[ ]['"]?(?P<after>[\w.-]*\w)
+        |(?!{_NOT_A_THING})[a-z]+[ ]['"]?(?P<before>[\w.-]+)['"]?[ ](?:not[ ]found|does[ ]not[ ]exist)""",
+    re.IGNORECASE | re.VERBOSE,
+)
+_IDENTIFIER = re.compile(r"[\w.-]{1,64}")
+_REASON = re.compile(r"\d{1,3}|E(?:RR)?[_-]?\d+")
+
+
+def remove_identifier(exception: ParsedException) -> ParsedException:
+    """Return an exception such as `UnknownProduct [A-17]: A-17` without the identifier, which is data."""
+    name, identifier = exception.type.rpartition(".")[2], exception.code or exception.message
+    if _DATABASE_TYPE.match(exception.type) or not _IDENTIFIER.fullmatch(identifier):
+        return exception
+    if _LOOKUP_TYPE.fullmatch(name):
+        is_data = identifier in exception.message or not _names_problem(identifier)
+    elif phrase := _LOOKUP_MESSAGE.match(exception.message):
+        is_data = identifier in (phrase["after"], phrase["before"])
+    elif _REJECTION_TYPE.fullmatch(name):
+        is_data = identifier in exception.message and not (_REASON.fullmatch(identifier) or _names_problem(identifier))
+    else:
+        is_data = False
+    if not is_data:
+        return exception
+    return replace(exception, code="", message=re.sub(rf"\b{re.escape(identifier)}\b", "<id>", exception.message))
+
 
 def find_codes(exception: ParsedException, hide: Callable[[str], str]) -> list[str]:
     """Return an exception's masked codes, such as "HTTP 503" or "SlowDown". The first is the best one to show."""
+    exception = remove_identifier(exception)
     codes = mask_source(exception.code).split(", ") if exception.code else []
     if _CODELESS_TYPE.fullmatch(exception.type):
         return codes
@@ -93,4 +131,8 @@ def _search(text: str) -> list[str]:
     text = _QUOTED_DATA.split(text, maxsplit=1)[0]
     codes = [label + match[1] for regex, label in _RULES if (match := regex.search(text))]
     symbols = _BARE_SYMBOL.findall(text.partition("\n")[0])
-    return codes + [symbol for symbol in symbols if any(map(_PROBLEM.fullmatch, _WORD.findall(symbol)))][:1]
+    return codes + [symbol for symbol in symbols if _names_problem(symbol)][:1]
+
+
+def _names_problem(symbol: str) -> bool:
+    return any(map(_PROBLEM.fullmatch, _WORD.findall(symbol)))

@@ -6,7 +6,8 @@ letters written by other languages. A stored fingerprint has one of these versio
 1. The SQL function `deadletters_error_fingerprint`. `groups.refingerprint` later replaces it with `VERSION`.
 2. A hash of the cause and reason, which SQL computes for letters without an error text.
 3. The rules of release 0.1.0.
-4. The rules in this package. Changing them requires a new `VERSION`.
+4. The rules in this package. Changing them requires a new `VERSION`, which regroups every letter. If a change
+   affects only some errors, a migration sets `GroupFingerprint.is_revised` for those instead.
 """
 
 import json
@@ -20,9 +21,10 @@ from django.utils.text import capfirst
 
 from deadletters.common.stack_traces import ParsedException, clean_error_text, find_headline, parse_error_text, python
 from deadletters.common.text import escape_controls
-from deadletters.errors.codes import find_codes, find_phrase
+from deadletters.errors.codes import find_codes, find_phrase, remove_identifier
 from deadletters.errors.normalize import normalize_message
 from deadletters.errors.statements import mask_source, normalize_statement
+from deadletters.errors.validation import find_invalid_field
 from queues.core.outcomes import FailureReason
 from queues.masking.text import mask_text
 
@@ -48,7 +50,7 @@ class Fingerprint:
 
     Attributes:
         value: 16 hexadecimal characters.
-        site: Like `value`, but without the text of the failing line, so that it survives an edit of that line.
+        site: Like `value`, but without the failing line and the invalid field, so that it survives an edit.
         title: The exception type and error code, or else the pattern. Never empty.
         default_pattern: The pattern if there is no error text.
         message: The first line of the message, not masked.
@@ -124,16 +126,20 @@ def compute_fingerprint(
     parts = [signatures[0], *sorted(set(signatures))]
     parts += sorted({code.removeprefix("HTTP ") for exception_codes in codes for code in exception_codes})
     if not location:
-        parts += normalize_message(primary.message).key, mask_source(message_type)
+        parts += normalize_message(remove_identifier(primary).message).key, mask_source(message_type)
     sources = {exception.source for exception in chain if not _INTERRUPTION.search(exception.type)}
     statements = sorted({normalize_statement(source) for source in sources if source})
+    fields = [find_invalid_field(exception, hide) for exception in chain]
+    statements += sorted({f"field {field}" for field in fields if field})
 
     shown_codes = codes[0]
     if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
         primary, shown_codes = headline, find_codes(headline, hide)
     title = primary.type.rpartition(".")[2]
     if title and shown_codes and shown_codes[0] != title:
-        title += f" [{primary.code or shown_codes[0]}]"
+        title += f" [{remove_identifier(primary).code or shown_codes[0]}]"
+    if title and fields[0]:
+        title += f" ({fields[0]})"
     return Fingerprint(
         value=custom_value or _hash("\n".join([*parts, *statements])),
         site=custom_value or _hash("\n".join(parts)),

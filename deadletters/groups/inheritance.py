@@ -58,7 +58,7 @@ def inherit(source: FailureGroup, old_key: FingerprintKey, new: Fingerprint, sam
         target = existing
     else:
         target = source
-        if source.fingerprints.filter(version=VERSION).exists():
+        if source.fingerprints.filter(version=VERSION, is_revised=False).exists():
             target = copy(source)
             target.group_id = uuid4()
             target.first_seen_at = target.last_seen_at = sample.dead_lettered_at

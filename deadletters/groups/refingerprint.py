@@ -50,6 +50,7 @@ def update_groups() -> None:
     """Refingerprint, then roll up. A version 1 letter that arrives in between gets its group on the next call."""
     try:
         refingerprint()
+        regroup_revised()
     finally:
         rollup.roll_up(min_version=SQL_VERSION + 1)
     if check_new_fingerprints() and GroupDelta.objects.exists():
@@ -91,6 +92,36 @@ def refingerprint(limit: int = 50_000) -> int:
     return updated
 
 
+def select_revised() -> QuerySet[GroupFingerprint]:
+    """Return the fingerprints that wait for `regroup_revised`."""
+    return GroupFingerprint.objects.filter(is_revised=True)
+
+
+def regroup_revised() -> None:
+    """Move the letters of revised fingerprints, for about `REFINGERPRINT_SECONDS`. Locked ones wait for the next call.
+
+    A fingerprint is finished when a whole batch of its letters keeps its value. Until a letter is moved, the triage of
+    its old group applies.
+    """
+    deadline = time.monotonic() + REFINGERPRINT_SECONDS
+    for row in select_revised().select_related("group")[:BATCH_SIZE]:
+        remaining = _select_errors().filter(error_fingerprint=row.fingerprint, error_fingerprint_version=row.version)
+        sample = list(remaining.filter(pk__in=[row.group.sample_letter_id]))  # Its error keeps the group's URL.
+        while time.monotonic() < deadline:
+            moves: defaultdict[str, list[DeadLetter]] = defaultdict(list)
+            fingerprints = {}
+            letters = [*sample, *remaining.order_by("-dead_lettered_at")[:BATCH_SIZE]]
+            for letter, fingerprint in _compute_fingerprints(letters, deadline):
+                if fingerprint.value != row.fingerprint:
+                    moves[fingerprint.value].append(letter)
+                    fingerprints[fingerprint.value] = fingerprint
+            if not moves:
+                select_revised().filter(pk=row.pk).update(is_revised=False)
+            if not sum(len(_move_letters(batch, row.pk, fingerprints[value])) for value, batch in moves.items()):
+                break
+            sample = []
+
+
 def select_unchecked() -> QuerySet[Any]:
     """Return the ID of a letter for each fingerprint that `check_new_fingerprints` has yet to see."""
     letters = DeadLetter.objects.filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=VERSION)
@@ -105,7 +136,7 @@ def check_new_fingerprints() -> int:
     letter_ids = list(select_unchecked()[: 5 * BATCH_SIZE])
     upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
     backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)
-    if not letter_ids or backlog.exists():  # Any of those letters may lead to a predecessor.
+    if not letter_ids or backlog.exists() or select_revised().exists():  # Those may lead to a predecessor.
         return 0
     letters = _select_errors().filter(pk__in=letter_ids, error_fingerprint_version=VERSION)
     for letter, fingerprint in _compute_fingerprints(list(letters.order_by("dead_lettered_at")), deadline):
@@ -191,7 +222,10 @@ def _retire_fingerprint(group: FailureGroup, key: FingerprintKey, *, successor: 
         if holds.protects_occurrences(fingerprint):
             return
         group.fingerprints.filter(pk=key).delete()
-    if group.fingerprints.exclude(pk=key).exists() or (group.is_held and not successor.is_held):
+    others = group.fingerprints.exclude(pk=key)
+    if version == VERSION:  # Those of earlier versions were retired when this one replaced them.
+        others = others.filter(version=VERSION)
+    if others.exists() or (group.is_held and not successor.is_held):
         regrouping.save_regrouped(group)
     else:
         inheritance.replace_group(group, successor)

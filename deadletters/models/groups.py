@@ -151,6 +151,7 @@ class GroupFingerprint(models.Model):
     Attributes:
         site: `Fingerprint.site`. NULL for earlier versions, and until `groups.refingerprint` has checked it.
         replaces: The fingerprints from whose groups it has inherited triage.
+        is_revised: The rules may now give its letters other values, and `groups.refingerprint` has yet to move them.
     """
 
     pk = models.CompositePrimaryKey("fingerprint", "version")
@@ -159,6 +160,7 @@ class GroupFingerprint(models.Model):
     group = models.ForeignKey(FailureGroup, models.CASCADE, db_index=False, related_name="fingerprints")
     site = models.CharField(max_length=16, null=True)
     replaces = ArrayField(models.TextField(), default=list, db_default=[])
+    is_revised = models.BooleanField(default=False, db_default=False)
 
     class Meta:
         db_table = "deadletters_group_fingerprints"
@@ -166,6 +168,7 @@ class GroupFingerprint(models.Model):
         indexes = [
             models.Index(name="deadletters_fingerprints_group", fields=["group"]),
             models.Index(name="deadletters_fingerprints_site", fields=["site", "version"]),
+            models.Index(name="deadletters_revised", fields=["fingerprint"], condition=Q(is_revised=True)),
         ]
 
 
