@@ -13,7 +13,7 @@ letters written by other languages. A stored fingerprint has one of these versio
 import json
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import sha256
 
@@ -135,16 +135,18 @@ def compute_fingerprint(
     shown_codes = codes[0]
     if not python.starts_with_summary(text) and (headline := find_headline(text)) != primary:
         primary, shown_codes = headline, find_codes(headline, hide)
+    primary = replace(primary, code=remove_identifier(primary).code)
+    suffix = f" ({fields[0]})" if primary.type and fields[0] else ""
     title = primary.type.rpartition(".")[2]
     if title and shown_codes and shown_codes[0] != title:
-        title += f" [{remove_identifier(primary).code or shown_codes[0]}]"
-    if title and fields[0]:
-        title += f" ({fields[0]})"
+        title += f" [{primary.code or shown_codes[0]}]"
     return Fingerprint(
         value=custom_value or _hash("\n".join([*parts, *statements])),
         site=custom_value or _hash("\n".join(parts)),
         version=VERSION,
-        title=(title or normalize_message(primary.message).text or _describe_cause(cause, reason))[:MAX_TITLE_LENGTH],
+        title=(title + suffix or normalize_message(primary.message).text or _describe_cause(cause, reason))[
+            :MAX_TITLE_LENGTH
+        ],
         message=primary.message,
         location=location[:MAX_LOCATION_LENGTH],
     )

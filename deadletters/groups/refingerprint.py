@@ -49,8 +49,8 @@ UPGRADE_PERIOD = timedelta(days=30)
 def update_groups() -> None:
     """Refingerprint, then roll up. A version 1 letter that arrives in between gets its group on the next call."""
     try:
-        refingerprint()
         regroup_revised()
+        refingerprint()
     finally:
         rollup.roll_up(min_version=SQL_VERSION + 1)
     if check_new_fingerprints() and GroupDelta.objects.exists():
@@ -92,6 +92,29 @@ def refingerprint(limit: int = 50_000) -> int:
     return updated
 
 
+def select_unchecked() -> QuerySet[Any]:
+    """Return the ID of a letter for each fingerprint that `check_new_fingerprints` has yet to see."""
+    letters = DeadLetter.objects.filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=VERSION)
+    rows = GroupFingerprint.objects.filter(version=VERSION, site=None)
+    newest = Subquery(letters.order_by("-dead_lettered_at", "-pk").values("pk")[:1])
+    return rows.annotate(letter_id=newest).filter(letter_id__isnull=False).values_list("letter_id", flat=True)
+
+
+def check_new_fingerprints() -> int:
+    """Give new groups the triage of their predecessors, and return the number of fingerprints that were waiting."""
+    deadline = time.monotonic() + CHECK_SECONDS
+    letter_ids = list(select_unchecked()[: 5 * BATCH_SIZE])
+    upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
+    backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)
+    if not letter_ids or backlog.exists() or select_revised().exists():  # Those may lead to a predecessor.
+        return 0
+    letters = _select_errors().filter(pk__in=letter_ids, error_fingerprint_version=VERSION)
+    for letter, fingerprint in _compute_fingerprints(list(letters.order_by("dead_lettered_at")), deadline):
+        # The stored value differs if the masking rules have changed.
+        _check_fingerprint(letter, replace(fingerprint, value=letter.error_fingerprint))
+    return len(letter_ids)
+
+
 def select_revised() -> QuerySet[GroupFingerprint]:
     """Return the fingerprints that wait for `regroup_revised`."""
     return GroupFingerprint.objects.filter(is_revised=True)
@@ -120,29 +143,6 @@ def regroup_revised() -> None:
             if not sum(len(_move_letters(batch, row.pk, fingerprints[value])) for value, batch in moves.items()):
                 break
             sample = []
-
-
-def select_unchecked() -> QuerySet[Any]:
-    """Return the ID of a letter for each fingerprint that `check_new_fingerprints` has yet to see."""
-    letters = DeadLetter.objects.filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=VERSION)
-    rows = GroupFingerprint.objects.filter(version=VERSION, site=None)
-    newest = Subquery(letters.order_by("-dead_lettered_at", "-pk").values("pk")[:1])
-    return rows.annotate(letter_id=newest).filter(letter_id__isnull=False).values_list("letter_id", flat=True)
-
-
-def check_new_fingerprints() -> int:
-    """Give new groups the triage of their predecessors, and return the number of fingerprints that were waiting."""
-    deadline = time.monotonic() + CHECK_SECONDS
-    letter_ids = list(select_unchecked()[: 5 * BATCH_SIZE])
-    upgraded_at = Subquery(FailureGroup.objects.filter(upgraded_at__isnull=False).values("upgraded_at")[:1])
-    backlog = DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT, dead_lettered_at__lt=upgraded_at)
-    if not letter_ids or backlog.exists() or select_revised().exists():  # Those may lead to a predecessor.
-        return 0
-    letters = _select_errors().filter(pk__in=letter_ids, error_fingerprint_version=VERSION)
-    for letter, fingerprint in _compute_fingerprints(list(letters.order_by("dead_lettered_at")), deadline):
-        # The stored value differs if the masking rules have changed.
-        _check_fingerprint(letter, replace(fingerprint, value=letter.error_fingerprint))
-    return len(letter_ids)
 
 
 def _select_errors() -> QuerySet[Any]:

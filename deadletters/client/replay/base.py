@@ -44,7 +44,7 @@ class Replay:
         return result
 
     def run_in_test(self) -> object:
-        """Like `run`, but an exception gets notes about the masked values, and a return with any raises CannotReplay."""
+        """Like `run`, but an exception lists the masked values, and a return with masked input raises CannotReplay."""
         try:
             result = self.run()
         except Exception as error:

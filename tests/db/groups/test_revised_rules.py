@@ -47,7 +47,9 @@ def before_upgrade():
 
 @pytest.mark.parametrize("decision", ["group_held", "muted"])
 @pytest.mark.parametrize(("template", "groups_before", "groups_after"), [(MISSING, 1, 3), (UNKNOWN, 2, 1)])
-def test_no_letter_escapes_a_hold_or_mute(fail, operator, page, decision, template, groups_before, groups_after):
+def test_no_letter_escapes_a_hold_or_mute(
+    fail, operator, admin_client, decision, template, groups_before, groups_after
+):
     changes = {
         "group_held": {"operator_disposition": Disposition.HOLD_INDEFINITELY.value},
         "muted": {"muted_until": timezone.now() + timedelta(days=1)},
@@ -68,12 +70,12 @@ def test_no_letter_escapes_a_hold_or_mute(fail, operator, page, decision, templa
     assert set(get_decisions([*old, *new])) == {decision}
     assert get_letter_group(old[-1]) == get_letter_group(new[0])
     assert sum(FailureGroup.objects.values_list("letters", flat=True)) == 5
-    assert {page.get(url, follow=True).status_code for url in urls} == {200}
+    assert {admin_client.get(url, follow=True).status_code for url in urls} == {200}
     assert not refingerprint.select_revised().exists()
 
 
 def test_regrouping_announces_nothing_and_leaves_other_groups_alone(fail, settings):
-    settings.DEADLETTERS = {**settings.DEADLETTERS, "ALERT_CHANNELS": {"ops": "json://127.0.0.1:9/"}}
+    settings.DEADLETTERS = {"BASE_URL": "https://letters.example", "ALERT_CHANNELS": {"ops": "json://127.0.0.1:9/"}}
     AlertRule.objects.create(
         name="New", kind="new_group", channel="ops", created_at=timezone.now() - timedelta(hours=1)
     )

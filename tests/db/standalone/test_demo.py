@@ -199,6 +199,7 @@ def test_plain_celery_task_fails_only_during_its_outage(set_time: Callable[[floa
 def test_worker_consumes_the_queues_of_new_and_earlier_tasks(monkeypatch, demo, expected) -> None:
     arguments: list[str] = []
     monkeypatch.setenv("DEADLETTERS_DEMO", demo)
+    monkeypatch.setattr(commands.prepare, "load_settings", lambda: None)
     monkeypatch.setattr(commands, "_exec_celery", lambda *given: arguments.extend(given))
 
     commands.worker([])

@@ -139,7 +139,7 @@ def test_group_commands_run(page):
 
 
 def test_purge_command_requires_permission(page, lead):
-    url = reverse("deadletters:letter_list")
+    url = reverse("deadletters:letter_list", query={"status": "open"})
     create_letter()
 
     assert not any(args[0] == "purge" for args in get_commands(page, url))
