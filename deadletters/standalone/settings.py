@@ -17,6 +17,7 @@ from deadletters.standalone.embedded import urls as embedded
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, data_dir
 from deadletters.standalone.environment import (
+    DEMO_QUEUE,
     database_settings,
     env,
     get_alert_channels,
@@ -244,6 +245,7 @@ DEADLETTERS: dict[str, Any] = {
     **_config_file,
 }
 if DEMO:
+    CELERY_TASK_ROUTES = {"shop.*": {"queue": DEMO_QUEUE}}
     _repository = "https://git.example.com/shop"
     _links = {
         "root": str(BASE_DIR),

@@ -58,6 +58,7 @@ from deadletters.standalone.demo.tasks import (
     build_sales_report,
     refresh_exchange_rate,
 )
+from deadletters.standalone.environment import DEMO_QUEUE
 from queues import attribution, send, testing
 from queues.conf import classifiers, conf
 from queues.core.outcomes import Cause, ErrorAction, FailureReason, OutcomeKind, classify_error
@@ -317,7 +318,7 @@ def _describe_task(
             "content_encoding": "utf-8",
             ORIGINAL_PROPERTY: {"broker": describe_broker(app)},
         },
-        destination=task.queue,
+        destination=DEMO_QUEUE,
         imported_from="worker@shop",
         failure=failure,
         reason=SourceReason.TASK_RAISED,

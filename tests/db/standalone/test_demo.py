@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from django.db import connection
 
+from deadletters.client.messaging.routes import list_routes
 from deadletters.models import DeadLetter, RecoveryStatus
 from deadletters.standalone import commands
 from deadletters.standalone.demo import outages
@@ -205,4 +206,4 @@ def test_worker_consumes_the_queues_of_new_and_earlier_tasks(monkeypatch, demo, 
     commands.worker([])
 
     consumed = set(arguments[arguments.index("--queues") + 1].split(","))
-    assert consumed & {award_loyalty_points.queue, "inbox"} == expected
+    assert consumed & {list_routes(award_loyalty_points.app)[award_loyalty_points.name], "inbox"} == expected
