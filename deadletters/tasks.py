@@ -101,8 +101,8 @@ def _has_ungrouped() -> Q:
     return (
         Q(Exists(GroupDelta.objects.all()))
         | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
-        | Q(Exists(refingerprint.select_revised()))
         | Q(Exists(refingerprint.select_unchecked()))
+        | Q(Exists(refingerprint.select_revised()))
         | Q(Exists(SubjectDelta.objects.all()))
         | Q(Exists(FailureGroup.objects.filter(title="")))
     )

@@ -245,7 +245,8 @@ DEADLETTERS: dict[str, Any] = {
     **_config_file,
 }
 if DEMO:
-    CELERY_TASK_ROUTES = {"shop.*": {"queue": DEMO_QUEUE}}
+    _tasks = ("award_loyalty_points", "book_revenue", "build_sales_report", "refresh_exchange_rate")
+    CELERY_TASK_ROUTES = {f"shop.{name}": {"queue": DEMO_QUEUE} for name in _tasks}
     _repository = "https://git.example.com/shop"
     _links = {
         "root": str(BASE_DIR),
