@@ -103,6 +103,7 @@ def _has_ungrouped() -> Q:
         | Q(Exists(DeadLetter.objects.filter(HAS_OUTDATED_FINGERPRINT)))
         | Q(Exists(DeadLetter.objects.filter(HAS_UNPARSED_ERROR)))
         | Q(Exists(refingerprint.select_unchecked()))
+        | Q(Exists(refingerprint.select_revised()))
         | Q(Exists(SubjectDelta.objects.all()))
         | Q(Exists(FailureGroup.objects.filter(title="")))
     )
