@@ -42,7 +42,7 @@ def before_upgrade():
         for module in (codes, fingerprints):
             patch.setattr(module, "remove_identifier", lambda exception: exception)
         yield
-    execute(import_module("deadletters.migrations.0040_revised_fingerprints").MARK_REVISED)
+    execute(import_module("deadletters.migrations.0043_revised_fingerprints").MARK_REVISED)
 
 
 @pytest.mark.parametrize("decision", ["group_held", "muted"])

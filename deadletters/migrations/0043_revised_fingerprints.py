@@ -24,7 +24,7 @@ UPDATE deadletters_failure_groups SET upgraded_at = now() WHERE group_id IN (SEL
 
 class Migration(migrations.Migration):
     dependencies = [
-        ("deadletters", "0039_safe_to_repeat"),
+        ("deadletters", "0042_waits_index"),
     ]
 
     operations = [
