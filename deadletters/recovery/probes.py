@@ -14,6 +14,7 @@ from django.db.models.functions import Coalesce, Now
 from django.utils.translation import gettext as _
 
 from deadletters.audit.log import Actor, record
+from deadletters.common.failures.reasons import LOST_WORKER_REASONS
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.rights import describe_sources
 from deadletters.core.schedule import is_recovery_enabled
@@ -37,6 +38,8 @@ log = get_logger(__name__)
 MIN_INTERVAL = timedelta(seconds=15)
 MAX_INTERVAL = timedelta(minutes=10)
 """Also the longest wait for a probe, so that a lost probe delays the next no more than a failed one does."""
+MAX_IDLE_TIME = timedelta(minutes=2)
+"""How long failed letters wait for a policy's run to end, while slow letters keep it open. They then become probes."""
 MAX_CANDIDATES = 20
 """Items that one step tries to send, if they turn out to be held or changed."""
 REFUNDS = 6
@@ -156,19 +159,24 @@ def has_error_returned(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
     if not (run.wait_ends_at and plan.stop_failures and counts.failed):
         return False
     outcomes = run.items.filter(sent_at__gte=run.restarted_at, ended_at__isnull=False).exclude(state=ItemState.SKIPPED)
+    failed_again = outcomes.filter(state=ItemState.FAILED_AGAIN)
+    if run.kind == RunKind.SCHEDULE and not counts.waiting:
+        if (counts.in_flight or counts.delayed) and failed_again.filter(ended_at__lt=Now() - MAX_IDLE_TIME).exists():
+            return True
+        if counts.failed < plan.stop_failures and not counts.in_flight and failed_again.exists():
+            return run.items.filter(state=ItemState.RECOVERED, return_count__gt=0).exists()
     if counts.failed < plan.stop_failures:
-        return (
-            run.kind == RunKind.SCHEDULE
-            and not (counts.waiting or counts.in_flight)
-            and outcomes.filter(state=ItemState.FAILED_AGAIN).exists()
-            and run.items.filter(state=ItemState.RECOVERED, return_count__gt=0).exists()
-        )
+        return False
     size = min(round(plan.stop_failures / plan.stop_share), counts.completed)
     latest = list(outcomes.order_by("-ended_at").values_list("state", flat=True)[:size])
     if latest.count(ItemState.FAILED_AGAIN) >= plan.stop_failures:
         return True
     would_stop = plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=False)
-    return would_stop and 2 * outcomes.filter(state=ItemState.FAILED_AGAIN).count() > counts.failed
+    may_pass = Q(state=ItemState.FAILED_AGAIN)
+    if run.kind == RunKind.SCHEDULE:  # One killed worker can reach the limit. A probe shows whether that goes on.
+        lost = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), source_reason__in=LOST_WORKER_REASONS)
+        may_pass |= Q(Exists(lost), state=ItemState.FAILED_DIFFERENTLY)
+    return would_stop and 2 * outcomes.filter(may_pass).count() > counts.failed
 
 
 def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:

@@ -271,6 +271,7 @@ CREATE FUNCTION deadletters_may_be_resent(p_item uuid) RETURNS boolean LANGUAGE 
 BEGIN
     RETURN EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
                     WHERE i.item_id = p_item AND i.state <> 'skipped' AND i.reason <> 'kept_failing'
+                      AND (i.is_probe OR i.state <> 'failed_differently')
                       AND r.wait_ends_at IS NOT NULL AND r.finished_at IS NULL);
 END $$;
 

@@ -27,7 +27,7 @@ END $$;
 
 -- Returns up to p_limit waiting items that may be sent as probes: those whose letter is first among the unresolved
 -- letters of its stream. Items that have never been sent come first, and then the one that was sent longest ago.
--- A policy's run leaves out the letters whose next repeat is not due.
+-- A letter whose next repeat is not due is left out, unless an operator's run has yet to send it.
 --
 -- p_near: of the unsent items, prefer those closest to this position. If it is NULL, their order is random.
 -- p_prefer: an order that takes precedence, for sent and unsent items alike. It is '', 'longest_wait' or 'newest'. For
@@ -62,7 +62,8 @@ RETURNS SETOF uuid LANGUAGE sql STABLE SET jit = off AS $$
                            earlier.first_dead_lettered_at < l.first_dead_lettered_at)
            OFFSET 0)
        AND (deadletters_get_next_repeat_at(l.repeat_count, l.last_recovery_at) > statement_timestamp()
-            AND (SELECT r.kind <> 'manual' FROM deadletters_recovery_runs r WHERE r.run_id = p_run)) IS NOT TRUE
+            AND (i.sent_at IS NOT NULL
+                 OR (SELECT r.kind <> 'manual' FROM deadletters_recovery_runs r WHERE r.run_id = p_run))) IS NOT TRUE
      LIMIT p_limit
 $$;
 
@@ -73,7 +74,7 @@ $$;
 --
 -- A probe returns with any error that may pass, because an outage often changes its error. Another item returns only
 -- with the same error. No item returns if its letter has since been sent by someone else, closed, or given a warning.
--- In a policy's run, the warning of a task that is safe to repeat does not count, up to the limit of repeats.
+-- In a policy's run, the warning of a task that is safe to repeat does not count. The limit of repeats applies to all runs.
 -- Nor does an operator's run take back a letter that has been triaged since, for example muted.
 --
 -- p_sent_before: leave the items that were sent since this time.
@@ -106,6 +107,9 @@ BEGIN
                           THEN l.current_item_id = i.item_id
                                AND coalesce((SELECT t.refusal_code FROM deadletters_get_refusal(l.dead_letter_id) t), l.cause)
                                    IN ('attempts_exhausted', 'imported')
+                               -- The task may have got past the outage, done its work and logged a harmless error.
+                               AND (l.source_reason IS DISTINCT FROM 'exception_logged'
+                                    OR deadletters_is_safe_to_repeat(l.dead_letter_id))
                       ELSE l.cycle = i.cycle AND EXISTS (SELECT FROM deadletters_blocking_letter(l)) END
                   AND (v_run.kind <> 'manual' OR NOT EXISTS (
                        SELECT FROM deadletters_operator_actions a
@@ -116,9 +120,9 @@ BEGIN
                        WHERE (w.warning_class = 'notice' OR w.since < greatest(i.sent_at, v_run.snapshot_at)
                               OR w.warning_class = 'repeat' AND v_run.kind <> 'manual'
                                  AND deadletters_is_safe_to_repeat(l.dead_letter_id)
-                              OR p_allows_caught AND l.source_reason IN ('error_logged', 'exception_logged', 'failure_reported')
+                              OR p_allows_caught AND l.source_reason IN ('error_logged', 'failure_reported')
                                  AND w.code IN ('may_have_run', 'workflow')) IS NOT TRUE OR w.warning_class = 'wait')
-                  AND (v_run.kind = 'manual' OR l.repeat_count < {{max_repeats}})
+                  AND (i.state = 'skipped' OR l.repeat_count < {{max_repeats}})
                   AND l.hold_reason IS DISTINCT FROM 'inspect'  -- It may have done its work.
                 LIMIT 1 FOR UPDATE SKIP LOCKED) l
          CROSS JOIN LATERAL (

@@ -185,8 +185,12 @@ BEGIN
        SET recovery_status = {{RecoveryStatus.RECOVERING}}, last_event = 'send', recoveries_total = l.recoveries_total + 1,
            last_recovery_at = p_now,
            recovery_attempts = l.recovery_attempts + (l.dead_letter_id = ANY (v_counted))::integer,
-           repeat_count = l.repeat_count + (p_kind <> 'manual' AND (l.repeat_count > 0 OR l.warnings IS NOT NULL AND EXISTS (
-               SELECT FROM deadletters_get_warnings(l.dead_letter_id, p_now) w WHERE w.warning_class = 'repeat')))::integer,
+           repeat_count = l.repeat_count + CASE
+               WHEN l.repeat_count = 0 AND l.warnings IS NULL THEN 0
+               WHEN p_kind = 'manual' AND NOT deadletters_is_probe(e.item_id) THEN 0
+               WHEN l.repeat_count > 0 OR EXISTS (
+                    SELECT FROM deadletters_get_warnings(l.dead_letter_id, p_now) w WHERE w.warning_class = 'repeat') THEN 1
+               ELSE 0 END,
            next_recovery_at = NULL, redelivered_at = NULL, row_version = l.row_version + 1,
            current_item_id = e.item_id, source_id = e.message_id, original_id = e.original_id,
            retried_on_generations = CASE WHEN p_kind = 'replay' AND NOT l.retried_on_generations @> ARRAY[p_generation]

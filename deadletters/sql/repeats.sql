@@ -1,5 +1,6 @@
--- A repeat is an automatic recovery of a letter whose task may have run already: its warning has the class Repeat.
--- It needs a policy's declaration, and has its own limit and intervals. These functions take no locks.
+-- A repeat is an automatic recovery or a probe of a letter whose task may have run already: its warning has the class
+-- Repeat. It needs a policy's declaration or an operator's run, and has its own limit and intervals.
+-- These functions take no locks.
 
 -- Returns whether policies declare a letter's task, and each of its linked tasks, safe to repeat. No policy can declare
 -- the name '*', which stands for an unknown task. A declaration does not undo a person's decision to revoke the task.

@@ -62,7 +62,7 @@ BEGIN
                 WHERE o.dead_letter_id = l.dead_letter_id AND o.number = l.occurrence_count AND o.is_recovery_counted), 0),
            repeat_count = l.repeat_count - (l.repeat_count > 0 AND EXISTS (
                SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
-                WHERE i.item_id = l.current_item_id AND r.kind <> 'manual' OFFSET 0))::integer,
+                WHERE i.item_id = l.current_item_id AND (r.kind <> 'manual' OR i.is_probe) OFFSET 0))::integer,
            retried_on_generations = array_remove(l.retried_on_generations, (
                SELECT r.generation FROM deadletters_recovery_runs r
                 WHERE r.run_id = (SELECT i.run_id FROM deadletters_recovery_items i WHERE i.item_id = l.current_item_id)))

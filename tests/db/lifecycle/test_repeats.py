@@ -9,6 +9,7 @@ from django.db import IntegrityError
 from django.db.models import F
 from django.utils import timezone
 
+from deadletters.filters.selection import Letters
 from deadletters.groups.services import change_group
 from deadletters.letters import services
 from deadletters.lifecycle import HELD, MAX_REPEATS, OPEN, RECOVERED, Decision
@@ -21,7 +22,8 @@ from queues.db import fetch_value
 from tests.support.budgets import AMPLE_SECONDS
 from tests.support.factories import create_user
 from tests.support.protocol import RemoteWorker, acknowledgement, failure, receipt
-from tests.support.waiting import pass_time, run_schedule, settle
+from tests.support.runs import start_run
+from tests.support.waiting import WAITING_PLAN, pass_time, run_schedule, settle
 
 pytestmark = pytest.mark.django_db
 
@@ -49,19 +51,23 @@ def describe(task_id, fields):
     return {"type": "mail.send", "id": task_id, "body": json.dumps(task_id), "failed_at": now} | fields
 
 
+def report(worker, recoveries, ending=None, *, is_acknowledged_late=False):
+    for recovery in recoveries:
+        token = recovery["token"]
+        outcome = failure(token=token, **describe(recovery["id"], ending)) if ending else receipt(token)
+        records = [acknowledgement(recovery), outcome]
+        for record in reversed(records) if is_acknowledged_late else records:
+            assert worker.send(record) == ["stored"]
+    settle()
+
+
 def work(worker, ending=None, *, is_acknowledged_late=False):
     """Run the schedule and its recoveries, which fail as `ending` says or else succeed. Return their task IDs."""
     task_ids = []
     run_schedule()
     while recoveries := worker.claim():
-        for recovery in recoveries:
-            token = recovery["token"]
-            outcome = failure(token=token, **describe(recovery["id"], ending)) if ending else receipt(token)
-            records = [acknowledgement(recovery), outcome]
-            for record in reversed(records) if is_acknowledged_late else records:
-                assert worker.send(record) == ["stored"]
-            task_ids.append(recovery["id"])
-        settle()
+        report(worker, recoveries, ending, is_acknowledged_late=is_acknowledged_late)
+        task_ids += [recovery["id"] for recovery in recoveries]
     return task_ids
 
 
@@ -130,7 +136,7 @@ def test_each_linked_task_needs_its_own_declaration(worker):
 
 @pytest.mark.parametrize("waits_for_canary", [True, False])
 def test_letter_is_repeated_ten_times_at_doubling_intervals(worker, waits_for_canary, monkeypatch):
-    monkeypatch.setattr("deadletters.recovery.scheduler.BREAKER_SCANS", 100)  # The clock of the scans does not move.
+    monkeypatch.setattr("deadletters.policies.breaker.BREAKER_SCANS", 100)  # The clock of the scans does not move.
     declare(waits_for_canary=waits_for_canary, max_recoveries=100, exhausted_action="give_up")
     worker.fail(**describe("a", LOGGED))
     assert work(worker, LOGGED) == ["a"]
@@ -238,3 +244,47 @@ def test_withdrawn_repeat_does_not_count(worker):
     services.change_letter(dead_letter_id=letter.pk, user=create_user("ann", "Operators"), action="hold")
 
     assert DeadLetter.objects.get().repeat_count == 0
+
+
+def test_probes_of_an_operator_have_the_same_limit(worker):
+    letter = worker.fail(**describe("a", LOGGED))
+    DeadLetter.objects.update(repeat_count=MAX_REPEATS - 2, last_recovery_at=timezone.now())
+    start_run(create_user("ann", "Operators"), Letters(ids=[letter.pk]), WAITING_PLAN)
+
+    sends = []
+    for hours in (0, 1, 4, 12):
+        pass_time(timedelta(hours=hours))
+        sends.append(len(work(worker, LOGGED)))
+
+    assert sends == [1, 0, 1, 0]
+
+
+def test_letter_without_an_outcome_does_not_hold_up_the_failed_letters_of_its_run(worker):
+    declare()
+    worker.send(*(failure(**describe(task_id, LOGGED)) for task_id in "abcd"))
+    run_schedule()
+    report(worker, worker.claim())
+    silent, killed, failed = worker.claim()
+    worker.send(acknowledgement(silent))
+    report(worker, [killed], DIED)
+    report(worker, [failed], LOGGED)
+
+    sent = []
+    for _ in range(2):
+        pass_time(3 * MINUTE)
+        sent += work(worker)
+
+    assert sorted(sent) == sorted([killed["id"], failed["id"]])
+
+
+def test_killed_worker_does_not_stop_the_run_of_a_policy(worker):
+    declare()
+    worker.send(*(failure(**describe(str(number), LOGGED)) for number in range(30)))
+    run_schedule()
+    for ending in (None, None, DIED):
+        report(worker, worker.claim(limit=20), ending)
+
+    pass_time(2 * MINUTE)
+    work(worker)
+
+    assert DeadLetter.objects.filter(recovery_status=RECOVERED).count() == 30

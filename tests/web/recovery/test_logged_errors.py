@@ -1,5 +1,7 @@
 """Runs whose tasks log an error and return."""
 
+from datetime import timedelta
+
 import pytest
 from django.db.models.functions import Now
 
@@ -39,6 +41,7 @@ def worker(db):
 def fail_recoveries(worker, **fields):
     """Let the run take its next step, fail the recoveries that it sends, and return them."""
     RecoveryRun.objects.exclude(next_probe_at=None).update(next_probe_at=Now())
+    DeadLetter.objects.filter(repeat_count__gt=0).update(last_recovery_at=Now() - timedelta(minutes=10))
     dispatch_runs(AMPLE_SECONDS)
     recoveries = worker.claim()
     for recovery in recoveries:
@@ -83,7 +86,8 @@ def test_the_next_run_repeats_a_held_task_only_if_it_includes_held_letters(page,
         (OPTED_IN, OPTED_IN, False, 3),
         ({}, OPTED_IN, False, 3),
         (EXCEPTION, EXCEPTION, False, 3),
-        ({"error": "OSError"}, EXCEPTION, False, 3),
+        ({"error": "OSError"}, EXCEPTION, False, 1),
+        (EXCEPTION, EXCEPTION | {"error": "KeyError"}, False, 1),
         ({}, OPTED_IN, True, 1),
         (OPTED_IN, {**OPTED_IN, "warnings": [RESENT_WARNING.text]}, False, 1),
         ({}, NOT_OPTED_IN, False, 1),
