@@ -115,6 +115,8 @@ def affected_list(request: HttpRequest) -> HttpResponse:
         context["counts"] = load_section(
             "affected", lambda: affected.count_by_type(filters, now=now, is_page_section=True)
         )
+        if request.headers.get("HX-Target") == "affected-figure":
+            return render(request, "deadletters/subjects/_affected_figure.html", context)
         return render(request, "deadletters/subjects/_affected_counts.html", context)
     if not (filters.subject_type or filters.after):
         context["counts"] = Section(name="affected", value=affected.count_by_type(filters, now=now))
