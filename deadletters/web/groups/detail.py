@@ -1,5 +1,6 @@
 """The page of one failure group, and the actions on it."""
 
+from datetime import datetime
 from http import HTTPStatus
 from typing import Any
 from uuid import UUID
@@ -18,10 +19,12 @@ from deadletters.conf import conf
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message
 from deadletters.core.rights import explain_selection_refusal, get_allowed_sources
+from deadletters.display.sections import load_section
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups import links
 from deadletters.groups.queries import group_rows, lookup, rates, recent, recovery_history, trends
 from deadletters.groups.queries.mutes import has_mute
+from deadletters.groups.queries.next_steps import list_next_steps
 from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
 from deadletters.letters.descriptions import described
@@ -48,7 +51,7 @@ MAX_RUNS = 5
 @require_safe
 @allow_params(trend=one_of(span.name for span in trends.GROUP_SPANS), source=check_source_param)
 def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
-    """Show a group, or only its header when htmx polls. The ID of a merged group redirects to the combined group."""
+    """Show a group, or only its first screen when htmx polls. The ID of a merged group redirects to the combined group."""
     group = _get_group_or_404(group_id)
     if wants_fragment(request):
         return render(request, "deadletters/groups/_header.html", _get_header_context(request, group))
@@ -169,19 +172,39 @@ def _get_header_context(
         (_("Muted only for"), is_muted and group.muted_sources),
         (_("Fixed only for"), group.state == GroupState.FIXED and group.fixed_sources),
     )
+    filters = LetterFilter(group=str(group.pk), source=source_filter.source)
     return {
+        **_get_figures_context(request, row, filters, now),
         "group": described(group),
         "row": row,
         "holders": lookup.get_groups_by_id(group.held_with).values(),
         "manual_links": recent.list_manual_links(group.pk) if group.state == GroupState.FIXED else [],
         "is_muted": is_muted,
         "forms": forms,
-        "filters": LetterFilter(group=str(group.pk), source=source_filter.source),
+        "filters": filters,
         "source": source_filter.source,
         "action": add_source(reverse("deadletters:group_triage", args=[group.pk]), source_filter),
         "now": now,
-        "waiting_runs": list_waiting_runs(group.pk, source_filter.source_table, now),
+        "has_alert_channels": bool(conf().alert_channels),
         "limited_decisions": [(label, sources) for label, sources in decisions if sources],
+    }
+
+
+def _get_figures_context(
+    request: HttpRequest, row: group_rows.GroupRow, filters: LetterFilter, now: datetime
+) -> dict[str, Any]:
+    span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), row.last_seen_at or now, now=now)
+    newest = recent.get_recent_letters(filters)
+    waiting_runs = list_waiting_runs(row.group.pk, row.source, now)
+    return {
+        "newest": newest,
+        "rates": rates.get_rates(row, newest.letters, span.axis(now).start, now),
+        "spans": trends.GROUP_SPANS,
+        "span": span,
+        "chart": trends.get_group_trend(row.group, span, now=now, source=row.source),
+        "steps": load_section("next_steps", lambda: list_next_steps(row.group.pk, source=row.source, now=now)),
+        "waiting_runs": waiting_runs,
+        "probing_run_ids": {waiting.run.pk for waiting in waiting_runs if waiting.run.is_waiting_for_canary},
     }
 
 
@@ -205,11 +228,8 @@ def _render_page(
     status: int = HTTPStatus.OK,
     **extra_context: Any,
 ) -> HttpResponse:
-    now = timezone.now()
     header = _get_header_context(request, group, rejected_form)
-    source, last_seen_at = header["filters"].source_table, header["row"].last_seen_at
-    span = trends.choose_span(trends.GROUP_SPANS, request.GET.get("trend", ""), last_seen_at or now, now=now)
-    newest = recent.get_recent_letters(header["filters"])
+    source, newest = header["filters"].source_table, header["newest"]
     # Past recoveries cover all sources, because a run is not counted by source.
     whole_group = recent.get_recent_letters(LetterFilter(group=str(group.pk))) if source else newest
     sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
@@ -230,12 +250,6 @@ def _render_page(
         "issue_url": sample and links.get_issue_url(group, sample, group_url),
         "comparisons": links.list_comparisons(header["row"]),
         "fingerprints": lookup.get_fingerprints(group),
-        "has_alert_channels": bool(conf().alert_channels),
-        "rates": rates.get_rates(header["row"], newest.letters, span.axis(now).start, now),
-        "spans": trends.GROUP_SPANS,
-        "span": span,
-        "chart": trends.get_group_trend(group, span, now=now, source=source),
-        "newest": newest,
         "letter_rows": with_subjects(newest.letters[:MAX_LETTERS]),
         "runs": runs[:MAX_RUNS],
         "recovery_summaries": recovery_history.summarize_recoveries(recoveries),

@@ -46,7 +46,7 @@ def test_group_shows_the_wait_that_an_operator_chose_until_the_error_clears(page
     run.refresh_from_db()
 
     header = get_header(page)
-    assert get_text(header, ".waiting-run h2").startswith("Waiting for the error to clear")
+    assert get_text(header, ".waiting-run summary").startswith("Waiting for the error to clear")
     assert get_links(get_facts(header)["Last probe"]) == [get_url("letter_detail", run.last_probe.dead_letter_id)]
     assert get_facts(header)["Next probe"].time["datetime"] == run.next_probe_at.isoformat()
 
@@ -55,8 +55,8 @@ def test_group_shows_the_wait_that_an_operator_chose_until_the_error_clears(page
     assert page.post(get_url("run_action", run), data | {"action": "end_wait"}).status_code == 302
     settle()
     header = get_header(page)
-    assert get_text(header, ".waiting-run h2").startswith("The error cleared")
-    assert get_text(header, ".waiting-run h2 small").startswith("3 of 3 letters")
+    assert get_text(header, ".waiting-run summary").startswith("The error cleared")
+    assert get_text(header, ".waiting-run summary small").startswith("3 of 3 letters")
     assert "Next probe" not in get_facts(header)
 
 
@@ -66,14 +66,14 @@ def test_group_does_not_say_that_the_error_cleared_if_letters_failed_again(page,
     orders.fails = lambda _payload: len(orders.payloads) > 1
     pass_time(timedelta(minutes=1))
     settle()
-    assert "2 letters failed again" in get_text(get_header(page), ".waiting-run h2")
+    assert "2 letters failed again" in get_text(get_header(page), ".waiting-run summary")
 
 
 def test_group_says_why_a_wait_ended(page, orders):
     run_schedule()
     pass_time(timedelta(days=1))
     settle()
-    assert "had not cleared" in get_text(get_header(page), ".waiting-run h2")
+    assert "had not cleared" in get_text(get_header(page), ".waiting-run summary")
 
 
 def test_review_refuses_to_wait_for_a_source_without_receipts(page, settings):

@@ -36,6 +36,11 @@ def load_counts(page, url):
     return [page.get(loader["hx-get"], headers=HTMX) for loader in select(page.get(url), ".affected[hx-get]")]
 
 
+def load_figure(page, group):
+    (loader,) = select(page.get(group.get_absolute_url()), "#subjects-figure [hx-get]")
+    return page.get(loader["hx-get"], headers={**HTMX, "HX-Target": loader["id"]})
+
+
 def get_sentence(response):
     return get_text(response, "[data-counts]")
 
@@ -73,10 +78,11 @@ def test_figures_of_a_merged_group_lead_to_its_subjects(page):
     GroupFingerprint.objects.update(group=group)
     create_letter(subjects=[("customer", "ann"), ("customer", "eve")], error="TypeError: other group")
 
-    (counts,) = load_counts(page, group.get_absolute_url())
-    _orders, customers, _orders_csv, customers_csv = get_links(counts, "a")
+    figure = load_figure(page, group)
+    _orders, customers = get_links(figure, "a")
+    (customers_csv,) = get_links(page.get(customers), ".export-menu a")
 
-    assert get_sentence(counts) == "Affected: 3 orders and 2 customers"
+    assert [get_text(link) for link in select(figure, "a")] == ["3 orders", "2 customers"]
     assert get_rows(page.get(customers)) == [["customer ann", "1", "1", "2"], ["customer bob", "0", "0", "1"]]
     assert get_links(page.get(customers), ".latest-error a")[0] == latest.get_absolute_url()
     (ann, bob), _last, is_complete = download(page, customers_csv)
@@ -107,6 +113,17 @@ def test_ended_run_shows_who_is_still_affected(page):
     assert (get_sentence(still), get_sentence(everyone)) == ("Still affected: 2 customers", "Affected: 4 customers")
     rows = get_rows(page.get(get_links(still, "a")[0]))
     assert rows == [["customer joe", "1", "1", "2"], ["customer eve", "0", "0", "1"]]
+
+
+def test_export_menus_cover_the_subjects_of_their_page(page):
+    letters = [*create_orders(2), create_letter(subjects=[("order", "9")], status=RecoveryStatus.RECOVERED)]
+    rollup.roll_up()
+    group, run = FailureGroup.objects.get(), create_run(letters[1:], state=RunState.FINISHED)
+    create_letter(subjects=[("order", "7")], error="OSError: disk", status=RecoveryStatus.HELD)
+
+    for url, sizes in {group.get_absolute_url(): [3], run.get_absolute_url(): [2, 1], "/letters/": [2]}.items():
+        links = get_links(page.get(url), f".export-menu a[href^='{URL}']")
+        assert [len(download(page, link)[0]) for link in links] == sizes
 
 
 def test_letters_without_subjects_are_no_all_clear(page):
@@ -174,10 +191,11 @@ def test_result_that_reaches_its_deadline_is_a_lower_bound(page, monkeypatch):
     monkeypatch.setattr(affected.listing, "select_newest", time_out_without_limit)
     monkeypatch.setattr(affected, "SAMPLE_SIZE", 2)
 
-    (counts,) = load_counts(page, FailureGroup.objects.get().get_absolute_url())
+    figure = load_figure(page, FailureGroup.objects.get())
     records, last, is_complete = download(page)
 
-    assert get_sentence(counts) == "Affected: at least 2 orders"
+    assert get_text(figure, ".figure") == "at least 2 orders"
+    assert select(figure, "details[data-limit]")
     assert get_text(page.get(URL), "#results h2") == "At least 2 subjects"
     assert ({record["id"] for record in records}, is_complete) == ({"1", "2"}, False)
     assert "newest 2 letters" in last
