@@ -71,6 +71,7 @@ class GroupWait:
         is_automatic: The wait ends without a person. Neither is true after a person's own hold, mute or pause.
         until: The earliest known end of a wait. In a run, this is its start or its next probe.
         letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
+        policy_id: The policy of that letter.
     """
 
     decision: Decision
@@ -84,6 +85,7 @@ class GroupWait:
     letter_id: UUID
     last_failed_at: datetime
     run_id: UUID | None
+    policy_id: int | None
 
 
 def count_waits(
@@ -139,6 +141,7 @@ def count_waits(
                 letter_id=newest.letter_id,
                 last_failed_at=letter.dead_lettered_at,
                 run_id=newest.run_id,
+                policy_id=newest.policy_id,
             )
         )
     return by_group

@@ -1,0 +1,94 @@
+"""What a group's page says will happen to its letters."""
+
+from uuid import uuid4
+
+import pytest
+from django.db import connection
+
+from deadletters.common.failures.warnings import CAUGHT_WARNING
+from deadletters.groups.queries import next_steps
+from deadletters.groups.refingerprint import update_groups
+from deadletters.models import FailureGroup, GroupFingerprint, RecoveryPolicy, RecoveryStatus, RunState
+from tests.support.factories import create_letter, create_run
+from tests.support.grouping import create_group, submit_action
+from tests.support.html import get_form_data, get_links, get_text, select
+from tests.support.protocol import RemoteWorker
+from tests.support.scheduling import refreshed
+from tests.support.urls import get_url
+
+pytestmark = pytest.mark.django_db
+
+
+def open_group(page, **params):
+    """Put all letters into one group, and return its page."""
+    update_groups()
+    group = FailureGroup.objects.first()
+    GroupFingerprint.objects.update(group=group)
+    return page.get(group.get_absolute_url(), params)
+
+
+def get_steps(response):
+    return [(step["data-wait"], get_text(step, "[data-letters]")) for step in select(response, "#next [data-wait]")]
+
+
+def test_letters_that_need_a_person_come_before_those_of_a_policy(page):
+    worker, secret = RemoteWorker(), uuid4().hex
+    policy = RecoveryPolicy.objects.create(
+        name=f"token={secret}", source="billing", message_type="billing.*", cause="imported", cooldown_seconds=3_600
+    )
+    scheduled = [worker.fail(id="first"), worker.fail(id="second", type="billing.refund")]
+    warned = worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
+
+    response = open_group(page)
+
+    assert get_steps(response) == [("has_warnings", "1 letter"), ("scheduled", "2 letters")]
+    assert get_links(response, ".needs-person a") == [warned.get_absolute_url()]
+    (automatic,) = select(response, "#next .automatic")
+    assert automatic.time["datetime"] == min(refreshed(letter).next_recovery_at for letter in scheduled).isoformat()
+    assert select(automatic, f"[data-policy='{policy.pk}']")
+    assert secret not in response.text
+
+
+def test_steps_cover_only_the_chosen_source(page):
+    RemoteWorker().fail()
+    RemoteWorker("shipping").fail()
+
+    assert get_steps(open_group(page)) == [("manual", "2 letters")]
+    assert get_steps(open_group(page, source="shipping")) == [("manual", "1 letter")]
+
+
+def test_letters_in_a_run_lead_to_it(page):
+    letter = create_letter()
+    update_groups()
+    run = create_run([refreshed(letter)], state=RunState.RUNNING)
+
+    assert get_links(open_group(page), "#next .automatic a") == [run.get_absolute_url()]
+
+
+def test_hold_of_the_group_can_be_ended_from_its_step(page):
+    group = create_group()
+    submit_action(page, group, "hold")
+    response = open_group(page)
+    (button,) = select(response, "[data-wait=group_held] button")
+
+    page.post(get_url("group_triage", group), get_form_data(response, f"#{button['form']}"))
+
+    assert not FailureGroup.objects.get().is_held
+
+
+def test_group_is_done_only_if_every_letter_is_recovered(page):
+    create_letter(status=RecoveryStatus.RECOVERED)
+    assert select(open_group(page), "#next .done")
+
+    create_letter(status=RecoveryStatus.REDELIVERED)
+    assert not select(open_group(page), "#next .done")
+
+
+def test_failed_query_is_not_shown_as_nothing_to_do(page, monkeypatch):
+    create_letter()
+    monkeypatch.setattr(next_steps, "count_waits", lambda *_args, **_kwargs: connection.cursor().execute("SELECT 1/0"))
+
+    response = open_group(page)
+
+    assert select(response, "#next .section-error")
+    assert not select(response, ".next-step")
