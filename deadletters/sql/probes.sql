@@ -116,7 +116,7 @@ BEGIN
                        WHERE (w.warning_class = 'notice' OR w.since < greatest(i.sent_at, v_run.snapshot_at)
                               OR w.warning_class = 'repeat' AND v_run.kind <> 'manual'
                                  AND deadletters_is_safe_to_repeat(l.dead_letter_id)
-                              OR p_allows_caught AND l.source_reason IN ('error_logged', 'failure_reported')
+                              OR p_allows_caught AND l.source_reason IN ('error_logged', 'exception_logged', 'failure_reported')
                                  AND w.code IN ('may_have_run', 'workflow')) IS NOT TRUE OR w.warning_class = 'wait')
                   AND (v_run.kind = 'manual' OR l.repeat_count < {{max_repeats}})
                   AND l.hold_reason IS DISTINCT FROM 'inspect'  -- It may have done its work.
