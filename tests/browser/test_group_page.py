@@ -45,6 +45,7 @@ def create_crowded_group():
         letters[:1],
         state=RunState.RUNNING,
         group_id=group.pk,
+        sources=[letters[0].source_table],
         started_at=now,
         waiting_since=now,
         next_probe_at=now + timedelta(hours=1),

@@ -10,7 +10,7 @@ from django.db.models import Q
 
 from deadletters.display import visits
 from deadletters.groups.queries import counts, group_types, sources
-from deadletters.groups.queries.mutes import IsFullyMuted
+from deadletters.groups.queries.mutes import IsFullyMuted, may_have_mute
 from deadletters.models import FailureGroup, GroupState, RecoveryStatus, RunState
 from queues.db import fetch_all
 from queues.masking.text import mask_text
@@ -138,9 +138,8 @@ def build_rows(
         seen = {group.pk: sources.Seen(group.first_seen_at, group.last_seen_at) for group in groups}
         unread = {group.pk for group in groups if visits.is_new(group, previous_visit)}
     active_run_ids = dict(runs.order_by("group_id", "-created_at").distinct("group_id").values_list("group_id", "pk"))
-    muted_ids = set(
-        FailureGroup.objects.filter(IsFullyMuted(now, source), pk__in=group_ids).values_list("pk", flat=True)
-    )
+    candidates = FailureGroup.objects.filter(pk__in=[group.pk for group in groups if may_have_mute(group)])
+    muted_ids = set(candidates.filter(IsFullyMuted(now, source)).values_list("pk", flat=True))
 
     rows = []
     for group in groups:

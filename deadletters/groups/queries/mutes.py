@@ -29,6 +29,11 @@ class IsFullyMuted(HasMute):
         super().__init__(now, Value([source]) if source else Func("pk", template=_SOURCES))
 
 
+def may_have_mute(group: FailureGroup) -> bool:
+    """Return False if a loaded group has neither a time nor a build for a mute, which saves a query."""
+    return bool(group.muted_until or group.muted_until_generation)
+
+
 def has_mute(group: FailureGroup, now: datetime) -> bool:
     """Return True if a group, as it is stored, is muted for any source."""
     return FailureGroup.objects.filter(HasMute(now), pk=group.pk).exists()

@@ -23,7 +23,7 @@ from deadletters.display.sections import load_section
 from deadletters.filters import AuditFilter, LetterFilter
 from deadletters.groups import links
 from deadletters.groups.queries import group_rows, lookup, rates, recent, recovery_history, trends
-from deadletters.groups.queries.mutes import has_mute
+from deadletters.groups.queries.mutes import has_mute, may_have_mute
 from deadletters.groups.queries.next_steps import list_next_steps
 from deadletters.groups.services import ends_own_decision
 from deadletters.letters import services
@@ -144,7 +144,7 @@ def _get_header_context(
     now = timezone.now()
     source_filter = get_source_filter(request)
     (row,) = group_rows.build_rows([group], now=now, source=source_filter.source_table)
-    is_muted = has_mute(group, now)
+    is_muted = may_have_mute(group) and has_mute(group, now)
     forms: dict[str, GroupActionForm] = {}
     allowed = get_allowed_sources(request.user, permissions.TRIAGE)
     if allowed.covers(row.all_sources.sources):
@@ -230,8 +230,6 @@ def _render_page(
 ) -> HttpResponse:
     header = _get_header_context(request, group, rejected_form)
     source, newest = header["filters"].source_table, header["newest"]
-    # Past recoveries cover all sources, because a run is not counted by source.
-    whole_group = recent.get_recent_letters(LetterFilter(group=str(group.pk))) if source else newest
     sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
     sample = lookup.get_sample_letter(sample_id)
     group_url = (conf().base_url or request.build_absolute_uri("/")).rstrip("/") + group.get_absolute_url()
@@ -242,7 +240,7 @@ def _render_page(
         )
         for row in runs
     ]
-    recoveries += recovery_history.get_single_recoveries(whole_group.letters)
+    recoveries += recovery_history.get_single_recoveries(newest.letters)
     context = {
         **header,
         **_get_notes_context(request, group),

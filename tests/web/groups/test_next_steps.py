@@ -34,7 +34,12 @@ def get_steps(response):
 def test_letters_that_need_a_person_come_before_those_of_a_policy(page):
     worker, secret = RemoteWorker(), uuid4().hex
     policy = RecoveryPolicy.objects.create(
-        name=f"token={secret}", source="billing", message_type="billing.*", cause="imported", cooldown_seconds=3_600
+        name=f"token={secret}",
+        source="billing",
+        message_type="billing.*",
+        cause="imported",
+        max_recoveries=3,
+        cooldown_seconds=3_600,
     )
     scheduled = [worker.fail(id="first"), worker.fail(id="second", type="billing.refund")]
     warned = worker.fail(id="logged", warnings=[CAUGHT_WARNING.text])
