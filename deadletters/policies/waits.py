@@ -16,6 +16,7 @@ _SCHEDULED = (Decision.SCHEDULED, Decision.DUE)
 
 _WAITS_SQL = """
 SELECT d.dead_letter_id, d.decision, d.waits_until, d.policy_id, l.source_table AS source, l.next_recovery_at,
+       (SELECT name FROM deadletters_recovery_policies WHERE id = d.policy_id) AS policy_name,
        r.run_id, r.state AS run_state, r.pause_reason,
        CASE WHEN r.starts_at > %(now)s THEN r.starts_at
             WHEN r.waiting_since IS NOT NULL AND r.next_probe_at > %(now)s THEN r.next_probe_at END AS run_sends_at,
@@ -42,6 +43,7 @@ class Wait(NamedTuple):
     needs_person: bool
     is_automatic: bool
     policy_id: int | None
+    policy_name: str | None
     run_id: UUID | None
 
 
@@ -68,6 +70,7 @@ def list_waits(ids: Sequence[UUID], *, now: datetime) -> list[Wait]:
                 needs_person=not ends_by_itself and not is_set_aside,
                 is_automatic=ends_by_itself and not is_set_aside,
                 policy_id=row.policy_id,
+                policy_name=row.policy_name,
                 run_id=row.run_id,
             )
         )

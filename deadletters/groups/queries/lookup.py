@@ -34,6 +34,11 @@ def get_groups_by_id(group_ids: Iterable[UUID]) -> Mapping[UUID, FailureGroup]:
     return groups | {alias.pk: alias.group for alias in aliases}
 
 
+def list_ids(group_id: UUID) -> list[UUID]:
+    """Return a group's ID, and those of the groups that were merged into it."""
+    return [group_id, *GroupAlias.objects.filter(group=group_id).values_list("alias", flat=True)]
+
+
 def get_by_fingerprint(fingerprint: str, version: int | None = None) -> FailureGroup | None:
     """Return a fingerprint's group, or None before the roll-up has created it. `version` defaults to the highest."""
     rows = GroupFingerprint.objects.filter(fingerprint=fingerprint).select_related("group")

@@ -71,7 +71,7 @@ class GroupWait:
         is_automatic: The wait ends without a person. Neither is true after a person's own hold, mute or pause.
         until: The earliest known end of a wait. In a run, this is its start or its next probe.
         letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
-        policy_id: The policy of that letter.
+        policy_id: The policy of that letter. `policy_name` is not masked.
     """
 
     decision: Decision
@@ -86,6 +86,7 @@ class GroupWait:
     last_failed_at: datetime
     run_id: UUID | None
     policy_id: int | None
+    policy_name: str | None
 
 
 def count_waits(
@@ -142,6 +143,7 @@ def count_waits(
                 last_failed_at=letter.dead_lettered_at,
                 run_id=newest.run_id,
                 policy_id=newest.policy_id,
+                policy_name=newest.policy_name,
             )
         )
     return by_group

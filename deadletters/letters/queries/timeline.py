@@ -17,7 +17,6 @@ from deadletters.errors.error_lines import mask_error_line
 from deadletters.letters.queries.detail import get_secrets
 from deadletters.models import (
     DeadLetter,
-    GroupAlias,
     Occurrence,
     OperatorAction,
     RecoveryItem,
@@ -141,14 +140,9 @@ def for_message(message_id: UUID) -> Timeline:
     return Timeline(events=_collapse_attempts(_sort_events(events)), truncated=len(attempts) > MAX_EVENTS)
 
 
-def for_group(group_id: UUID) -> Timeline:
-    """Return a group's operator actions, except notes, which its page lists separately."""
-    merged_ids = GroupAlias.objects.filter(group=group_id).values_list("alias", flat=True)
-    queryset = (
-        OperatorAction.objects.filter(group_id__in=[group_id, *merged_ids])
-        .exclude(action="note")
-        .order_by("-at", "-id")
-    )
+def for_group(group_ids: Sequence[UUID]) -> Timeline:
+    """Return the actions on a group and those merged into it, except notes, which its page lists separately."""
+    queryset = OperatorAction.objects.filter(group_id__in=group_ids).exclude(action="note").order_by("-at", "-id")
     actions = list(queryset[: MAX_EVENTS + 1])
     events = []
     for action in actions[:MAX_EVENTS]:

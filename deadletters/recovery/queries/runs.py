@@ -135,11 +135,13 @@ def build_rows(runs: Sequence[RecoveryRun]) -> list[RunRow]:
     ]
 
 
-def list_group_runs(group_id: UUID) -> Sequence[RunRow]:
-    """Return the newest runs that included letters of a group. The totals count only those letters."""
+def list_group_runs(group_id: UUID, all_ids: list[UUID] | None = None) -> Sequence[RunRow]:
+    """Return the newest runs that included letters of a group. The totals count only those letters.
+
+    `all_ids` is the result of `lookup.list_ids`, if the caller has it.
+    """
     limits = {"runs": MAX_GROUP_RUNS, "items": MAX_SCANNED_ITEMS, "fingerprints": lookup.MAX_FINGERPRINTS}
-    merged_ids = GroupAlias.objects.filter(group=group_id).values_list("alias", flat=True)
-    params = {"group": group_id, "group_ids": [group_id, *merged_ids], **limits}
+    params = {"group": group_id, "group_ids": all_ids or lookup.list_ids(group_id), **limits}
     runs: Sequence[Any] = list(RecoveryRun.objects.raw(_GROUP_RUNS_SQL, params))
     zeros = dict.fromkeys(ItemState.values, 0)
     return [RunRow(run=run, totals=zeros | json.loads(run.counts_json or "{}")) for run in runs]

@@ -233,7 +233,8 @@ def _render_page(
     sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
     sample = lookup.get_sample_letter(sample_id)
     group_url = (conf().base_url or request.build_absolute_uri("/")).rstrip("/") + group.get_absolute_url()
-    runs = list_group_runs(group.pk)
+    all_ids = lookup.list_ids(group.pk)
+    runs = list_group_runs(group.pk, all_ids)
     recoveries = [
         recovery_history.PastRecovery(
             kind=row.run.kind, actor=row.run.actor, started_at=row.run.created_at, totals=row.totals
@@ -251,7 +252,7 @@ def _render_page(
         "letter_rows": with_subjects(newest.letters[:MAX_LETTERS]),
         "runs": runs[:MAX_RUNS],
         "recovery_summaries": recovery_history.summarize_recoveries(recoveries),
-        "timeline": timeline.for_group(group.pk),
+        "timeline": timeline.for_group(all_ids),
         "audit_query": AuditFilter(group=str(group.pk)).query(),
         "commands": cli_hints.for_group(request, header["row"], header["source"]),
         **extra_context,
