@@ -51,7 +51,7 @@ MAX_RUNS = 5
 @require_safe
 @allow_params(trend=one_of(span.name for span in trends.GROUP_SPANS), source=check_source_param)
 def group_detail(request: HttpRequest, group_id: UUID) -> HttpResponse:
-    """Show a group, or only its first screen when htmx polls. The ID of a merged group redirects to the combined group."""
+    """Show a group, or only its first screen when htmx polls. A merged ID redirects to the combined group."""
     group = _get_group_or_404(group_id)
     if wants_fragment(request):
         return render(request, "deadletters/groups/_header.html", _get_header_context(request, group))

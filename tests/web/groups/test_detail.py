@@ -93,7 +93,7 @@ def test_affected_values_come_from_the_newest_letters(page, group, monkeypatch):
 
     response = page.get(group.get_absolute_url())
 
-    assert [get_text(value) for value in select(response, "#breakdown dd")] == ["build-2 2", "2"]
+    assert [get_text(value) for value in select(response, "#breakdown dd:not([data-sample])")] == ["build-2 2", "2"]
     assert "2" in get_text(response, "#breakdown [data-sample]")
 
 
