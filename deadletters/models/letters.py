@@ -57,6 +57,10 @@ class RecoveryStatus(models.IntegerChoices):
     REDELIVERED = 5, gettext_lazy("Redelivered (unconfirmed)")
 
 
+HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
+"""The letters that wait for `groups.refingerprint.parse_errors`."""
+
+
 class Disposition(models.IntegerChoices):
     """An operator's decision about a letter or group. It overrides the recovery policies."""
 
@@ -123,6 +127,7 @@ class DeadLetter(models.Model):
             tokens have this time for the messages of recoveries.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
+        error_class: With `error_code`, as in `errors.fingerprints.Fingerprint`. Both are None until they are parsed.
         repeat_count: How often automation has sent the letter although it may have run. See `sql/repeats.sql`.
     """
 
@@ -186,6 +191,8 @@ class DeadLetter(models.Model):
     dequeued_at = models.DateTimeField(null=True, editable=False)
     warnings = models.JSONField(null=True, editable=False)
     reopened_at = models.DateTimeField(null=True, editable=False)
+    error_class = models.TextField(null=True, editable=False)
+    error_code = models.TextField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 
@@ -339,7 +346,7 @@ class DeadLetter(models.Model):
                 fields=["original_id"],
                 condition=Q(original_id__isnull=False),
             ),
-            # For alerts and the overview. Operators' and groups' holds do not slow down their scans.
+            # For the system's holds. Operators' and groups' holds do not slow down its scans.
             models.Index(
                 name="wh_dead_letters_system_holds",
                 fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],
@@ -369,6 +376,7 @@ class DeadLetter(models.Model):
                 fields=["error_fingerprint_version", "error_fingerprint"],
                 condition=HAS_OUTDATED_FINGERPRINT,
             ),
+            models.Index(name="wh_dead_letters_unparsed", fields=["-dead_lettered_at"], condition=HAS_UNPARSED_ERROR),
         ]
 
     def __str__(self) -> str:

@@ -3,7 +3,7 @@ from django.db import migrations, models
 
 class Migration(migrations.Migration):
     dependencies = [
-        ("deadletters", "0039_safe_to_repeat"),
+        ("deadletters", "0041_logged_exceptions"),
     ]
 
     operations = [
