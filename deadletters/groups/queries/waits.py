@@ -71,6 +71,7 @@ class GroupWait:
         is_automatic: The wait ends without a person. Neither is true after a person's own hold, mute or pause.
         until: The earliest known end of a wait. In a run, this is its start or its next probe.
         letter_id: The letter that failed last, at `last_failed_at`. `run_id` is the run in which it waits.
+        policy_id: The policy of that letter. `policy_name` is not masked.
     """
 
     decision: Decision
@@ -84,6 +85,8 @@ class GroupWait:
     letter_id: UUID
     last_failed_at: datetime
     run_id: UUID | None
+    policy_id: int | None
+    policy_name: str | None
 
 
 def count_waits(
@@ -139,6 +142,8 @@ def count_waits(
                 letter_id=newest.letter_id,
                 last_failed_at=letter.dead_lettered_at,
                 run_id=newest.run_id,
+                policy_id=newest.policy_id,
+                policy_name=newest.policy_name,
             )
         )
     return by_group
