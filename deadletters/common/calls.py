@@ -5,7 +5,7 @@ as "user, password, *rest", which is stored as `parameters` in the metadata, bes
 other tasks whose signatures are in the message follow, as in "order_id; shop.login(user, password)".
 
 For masking, the texts of later builds can follow, each after `BUILD_SEPARATOR`. Only the first text names arguments.
-`UNREGISTERED` comes last if a worker has not known the task.
+`UNREGISTERED` comes last if a worker has reported the task as unregistered.
 """
 
 import inspect

@@ -63,39 +63,45 @@ _PREAMBLE = re.compile(r".*(?:(?:port \*|socket \*|verify) failed|caused error):
 _OBJECT_NAME = re.compile(r"\b(table|column|index) \w+")
 _FIRST_WORDS = re.compile(r"(?:[A-Za-z]+\b ?){0,4}")
 
-# UnknownProduct or CouponNotFound. Such a class already names the problem, so its `code` is that of the thing.
-_NOT_A_THING = "(?i:error|exception|fail|fault|status|response|re(?:ply|quest|sult|turn)|exit|api|http|server)"
+_OUTCOME_WORD = (
+    "(?i:error|exception|fail|fault|status|code|decline|re(?:sponse|ply|quest|sult|turn)|exit|api|http|server)"
+)
+# UnknownProduct or CouponNotFound. Such a class already names the problem, so its `code` identifies the object.
 _LOOKUP_TYPE = re.compile(
-    rf"(?:Unknown|NoSuch|Unsupported|Unrecogni[sz]ed|Missing|Duplicate)(?!{_NOT_A_THING})[A-Z]\w*"
-    r"|\w+(?:NotFound|DoesNotExist|AlreadyExists|NotSupported)(?:Error|Exception)?|\w*OutOfStock\w*"
+    rf"(?:Unknown|NoSuch|Unsupported|Unrecogni[sz]ed|Missing|Duplicate)"
+    rf"(?!{_OUTCOME_WORD}|\w+(?:Response|Status))[A-Z]\w*"
+    r"|\w+(?:NotFound|DoesNotExist|AlreadyExists|NotSupported|Missing)(?:Error|Exception)?|\w*OutOfStock\w*"
 )
-# InvalidCoupon or CouponExpired. Here the code can also be a reason, such as 51 or "too_short".
-_REJECTION_TYPE = re.compile(
-    rf"(?:Invalid|Expired)(?!{_NOT_A_THING})[A-Z]\w*|\w+(?:Expired|Discontinued)(?:Error|Exception)?"
-)
+# UnknownProductError is a failed lookup, but UnknownPaymentError is any other error of a payment.
+_AMBIGUOUS_TYPE = re.compile(r"Unknown\w+(?:Error|Exception)")
+# InvalidCoupon or CouponExpired. For other objects, as in InvalidCard, the code is usually a reason.
+_CODED_OBJECT = "(?:Coupon|Voucher|Promo|Discount|Product|Item|Sku|SKU|Currency|Country)"
+_REJECTION_TYPE = re.compile(rf"(?:Invalid|Expired){_CODED_OBJECT}\w*|{_CODED_OBJECT}\w*(?:Expired|Discontinued)\w*")
 _LOOKUP_MESSAGE = re.compile(
-    rf"""(?:unknown|no[ ]such|unsupported)[ ](?!{_NOT_A_THING})[a-z]+(?:[ ]code)?:?[ ]['"]?(?P<after>[\w.-]*\w)
-        |(?!{_NOT_A_THING})[a-z]+[ ]['"]?(?P<before>[\w.-]+)['"]?[ ](?:not[ ]found|does[ ]not[ ]exist)""",
+    rf"""(?:unknown|no[ ]such|unsupported)[ ](?!{_OUTCOME_WORD})[a-z]+(?:[ ]code)?:?[ ]['"]?(?P<after>[\w.-]*\w)
+        |(?!{_OUTCOME_WORD})[a-z]+[ ]['"]?(?P<before>[\w.-]+)['"]?[ ](?:not[ ]found|does[ ]not[ ]exist)""",
     re.IGNORECASE | re.VERBOSE,
 )
 _IDENTIFIER = re.compile(r"[\w.-]{1,64}")
-_REASON = re.compile(r"\d{1,3}|E(?:RR)?[_-]?\d+")
 
 
 def remove_identifier(exception: ParsedException) -> ParsedException:
-    """Return an exception such as `UnknownProduct [A-17]: A-17` without the identifier, which is data."""
+    """Return an exception such as `UnknownProduct [A-17]: A-17` without the identifier, which is data.
+
+    A doubtful code stays: without it, a policy could not tell a temporary failure from a permanent one.
+    """
     name, identifier = exception.type.rpartition(".")[2], exception.code or exception.message
     if _DATABASE_TYPE.match(exception.type) or not _IDENTIFIER.fullmatch(identifier):
         return exception
     if _LOOKUP_TYPE.fullmatch(name):
-        is_data = identifier in exception.message or not _names_problem(identifier)
+        is_data = identifier in exception.message or not (_names_problem(identifier) or _AMBIGUOUS_TYPE.match(name))
     elif phrase := _LOOKUP_MESSAGE.match(exception.message):
         is_data = identifier in (phrase["after"], phrase["before"])
     elif _REJECTION_TYPE.fullmatch(name):
-        is_data = identifier in exception.message and not (_REASON.fullmatch(identifier) or _names_problem(identifier))
+        is_data = identifier in exception.message and not _names_problem(identifier)
     else:
         is_data = False
-    if not is_data:
+    if not is_data or identifier in _find_labelled_codes(exception.message[:MAX_SEARCHED_LENGTH]):
         return exception
     return replace(exception, code="", message=re.sub(rf"\b{re.escape(identifier)}\b", "<id>", exception.message))
 
@@ -129,9 +135,12 @@ def find_phrase(exception: ParsedException, hide: Callable[[str], str]) -> str:
 
 def _search(text: str) -> list[str]:
     text = _QUOTED_DATA.split(text, maxsplit=1)[0]
-    codes = [label + match[1] for regex, label in _RULES if (match := regex.search(text))]
     symbols = _BARE_SYMBOL.findall(text.partition("\n")[0])
-    return codes + [symbol for symbol in symbols if _names_problem(symbol)][:1]
+    return _find_labelled_codes(text) + [symbol for symbol in symbols if _names_problem(symbol)][:1]
+
+
+def _find_labelled_codes(text: str) -> list[str]:
+    return [label + match[1] for regex, label in _RULES if (match := regex.search(text))]
 
 
 def _names_problem(symbol: str) -> bool:

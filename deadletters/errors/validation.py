@@ -14,7 +14,8 @@ _VALIDATION_TYPE = re.compile(r"(?:Validation(?:Error|Exception)|Invalid|\ATypeE
 _RULES = [
     re.compile(pattern)
     for pattern in (
-        r"\A\d+ validation errors? for (?!dict\[).*\n(?P<path>\S.*)\n  (?P<problem>[^\[\n]*)",  # Pydantic
+        # Pydantic
+        r"\A\d+ validation errors? for (?!(?:RootModel\[)?dict\[).*\n(?P<path>\S.*)\n  (?P<problem>[^\[\n]*)",
         # Django, Django REST framework and marshmallow
         r"\A(?P<path>(?:(?:\[(?:\{\}, )*+)?\{(?:'[^']*'|\d+): )++)(?P<problem>[^\]]*)",
         r"\A'(?P<path>[^']*)' is a (?P<problem>required) property",  # jsonschema
@@ -25,8 +26,9 @@ _RULES = [
         r"\A\S+__init__\(\) (?P<problem>missing) \d+ required \S+ arguments?: '(?P<path>\w+)'",  # dataclasses and attrs
     )
 ]
-_SEGMENT = re.compile(r"\w[\w@-]*")
+_SEGMENT = re.compile(r"(?<=')[^' \[\]]+(?=')|\w[\w@-]*")  # A quoted key is one segment, even if it has dots.
 _FIELD_NAME = re.compile(r"(?=.*[a-z])[A-Za-z_]{1,40}\d?")
+_REQUIRED_NAME = re.compile(r"(?:[^\W\d]|-){1,40}\d?")
 _MISSING = re.compile("required|missing", re.IGNORECASE)
 _UNDECLARED = re.compile("extra (?:inputs|fields|keys)|unknown field|unexpected keyword", re.IGNORECASE)
 
@@ -40,7 +42,8 @@ def find_invalid_field(exception: ParsedException, hide: Callable[[str], str]) -
     if not match or _UNDECLARED.search(match["problem"]):
         return ""
     path = [segment for segment in _SEGMENT.findall(match["path"]) if not segment.isdigit()]
-    # An inner name can be a key of the sender's dictionary, unless it is the one that is missing.
-    names = [*path[:1], *path[1:][-1:]] if _MISSING.search(match["problem"]) else path[:1]
-    field = ".".join(filter(_FIELD_NAME.fullmatch, names))
+    # A missing name comes from the schema. Any other could be a dictionary key, so only a plain outer name counts.
+    is_missing = path and _MISSING.search(match["problem"]) and _REQUIRED_NAME.fullmatch(path[-1])
+    missing = [path.pop()] if is_missing else []
+    field = ".".join([*filter(_FIELD_NAME.fullmatch, path[:1]), *missing])
     return field and mask_source(hide(field))

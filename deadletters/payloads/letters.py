@@ -72,7 +72,7 @@ _MAY_HAVE_LATER = (
     Q(recoveries_total__gt=0) | Q(occurrence_count__gt=1) | Q(source_reason=SourceReason.UNREGISTERED_TASK.value)
 )
 LETTER_PARAMETERS = Case(When(_MAY_HAVE_LATER, then=Concat(PARAMETERS, _LATER_PARAMETERS)), default=PARAMETERS)
-"""A letter is also masked with the names of the workers that have refused it, and as `UNREGISTERED` if it was."""
+"""`PARAMETERS`, the parameter names from workers that refused the letter, and `UNREGISTERED` if that applies."""
 
 
 @dataclass(frozen=True)
@@ -117,7 +117,7 @@ class MaskedLetter:
 
     @property
     def was_unregistered(self) -> bool:
-        """True if a worker has not known the task, so that positional strings without a name are masked."""
+        """True if a worker has reported the task as unregistered, which masks its unnamed positional strings."""
         return str(self._letter.parameters).endswith(UNREGISTERED)
 
     @cached_property

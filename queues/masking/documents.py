@@ -226,7 +226,7 @@ class _Walker:
                 self.secret_arguments.setdefault(id(part), (part, set()))[1].add(key)
 
     def mark_unnamed(self, call: Sequence[tuple[Any, Any]], parameters: str = "") -> None:
-        """Find the positional strings that have no name of their own, also in lists. An object has its keys."""
+        """Mark unnamed positional strings as secrets, also inside lists. Objects are masked by their keys."""
         pending: list[tuple[Any, int]] = []
         for member, part in call:
             if member in ("args", "it") and type(part) in (list, tuple):  # "it" has the rows of Celery's maps.

@@ -76,7 +76,7 @@ def run_replay(
 ) -> tuple[dict[str, Any], str]:
     """Make the call, `write` its traceback, and return the verdict as data and as text.
 
-    If masked values may explain the outcome, it also writes the user's `command` and `options` with `--payload`.
+    If masked values may explain the outcome, also write the command that replays the unmasked payload.
 
     Raises:
         CannotReplay: The user cancelled, or the call refused to go on.

@@ -8,6 +8,7 @@ from django.template.defaultfilters import pluralize
 from deadletters.audit.log import authorize_ignoring_limits, authorize_selection
 from deadletters.core import permissions
 from deadletters.core.rights import describe_sources, get_allowed_sources
+from deadletters.filters.fields import TimeField
 from deadletters.letters.queries import listing
 from deadletters.letters.services.purge import MAX_PURGED, PurgeResult, purge_letters, purge_selection, select_for_purge
 from deadletters.management.subcommands.base import FAILURE, SUCCESS, Context, add_subcommand
@@ -25,7 +26,7 @@ COUNT_CAP = 1_000_000
 def register(subparsers: Any) -> None:
     description = (
         "permanently delete dead letters; open and held ones need their IDs or --status; "
-        "for resolved ones, --until applies to the time of resolution"
+        "for resolved ones, --until applies to the time of resolution; --until DATE keeps the letters of that day"
     )
     parser = add_subcommand(subparsers, "purge", handle_purge, description)
     parser.add_argument("--unblock-streams", action="store_true", help="unblock streams that the letters are blocking")
@@ -37,6 +38,8 @@ def handle_purge(context: Context) -> int:
     """Purge with one transaction per batch, and report each letter that could not be purged."""
     authorize_ignoring_limits(context.user, permissions.PURGE)
     options = context.options
+    # A date means its start here, not its end: --until is a minimum age, and a purge cannot be undone.
+    options.filter_until = TimeField().to_python(options.filter_until)
     filters = get_selection_filter(options)
     arguments = {"user": context.user, "reason": options.comment, "unblock_streams": options.unblock_streams}
     matching = None if filters is None else select_for_purge(filters)

@@ -220,7 +220,7 @@ class EditForm(SendingForm):
         return str(self.cleaned_data["payload"]).replace("\r\n", "\n")
 
     def has_new_names(self) -> bool:
-        """Return True if a worker has named the arguments or not known the task meanwhile. Both renumber masks."""
+        """Return True if a worker has since reported argument names or an unregistered task. Both renumber masks."""
         if self.initial["was_unregistered"] and not self.cleaned_data.get("was_unregistered"):
             return True
         return bool(self.cleaned_data.get("lacks_names") and self.parameters)

@@ -392,11 +392,20 @@ def test_purge_keeps_unresolved_letters_unless_it_names_their_status(selection):
     assert list(statuses.all()) == [RecoveryStatus.PENDING, RecoveryStatus.RECOVERING]
 
 
-@pytest.mark.parametrize("command", [["purge", "--yes", "--comment=x"], ["recover", "--dry-run"]])
-def test_preview_shows_the_end_of_the_last_day(command):
+def test_purge_until_a_date_keeps_that_day():
+    create_letter(dead_lettered_at="2026-01-30T23:59Z")
+    kept = create_letter(dead_lettered_at="2026-01-31T00:00Z")
+
+    result = run("purge", "--all", "--status=open", "--until=2026-01-31", "--yes", "--comment=x")
+
+    assert list(DeadLetter.objects.all()) == [kept]
+    assert "2026-01-31 00:00 UTC" in result.err
+
+
+def test_preview_shows_the_end_of_the_last_day():
     create_letter()
 
-    result = run(*command, "--all", "--until=2026-01-31")
+    result = run("recover", "--dry-run", "--all", "--until=2026-01-31")
 
     assert "2026-02-01 00:00 UTC" in result.out + result.err
 

@@ -81,6 +81,7 @@ def test_keys_that_the_sender_chose_do_not_count(add):
         ("shop.GatewayError [%]: Product 7 not found", "E1 E2"),
         ("shop.ProductNotFound [HTTP %]: gone", "404 410"),
         ("stripe.InvalidRequestError [%]: %", "parameter_empty rate_limit"),
+        ("ValidationError: 1 validation error for A\n%\n  Field required", "ID SKU first-name größe line1"),
     ],
 )
 def test_fields_and_error_codes_stay_apart(template, values):
@@ -95,6 +96,8 @@ def test_fields_and_error_codes_stay_apart(template, values):
     [
         "shop.UnknownProduct [%]: %",
         "shop.UnknownProduct: %",
+        "shop.UnknownProductError [%]: %",
+        "shop.ProductMissing [%]: %",
         "shop.ProductNotFoundError [%]: not in the catalogue",
         "shop.InvalidCoupon [%]: % cannot be used",
         "shop.CatalogueError [%]: Unknown product code '%'",
@@ -105,3 +108,32 @@ def test_identifiers_share_a_group(template, describe):
     errors = [get_fingerprint(describe(template.replace("%", code))) for code in ("SKU-1", "4711", "CHF", "red_hat")]
 
     assert len({(error.value, error.title) for error in errors}) == 1
+    assert {error.error_code for error in errors} == {""}
+
+
+@pytest.mark.parametrize(
+    ("template", "code"),
+    [
+        ("shop.InvalidCard [%]: %", "stolen_card"),
+        ("shop.InvalidTransaction [%]: error %", "1001"),
+        ("shop.InvalidCoupon [%]: %", "already_used"),
+        ("shop.UnknownPaymentError [%]: Try again", "1001"),
+        ("shop.UnknownGatewayResponse [%]: %", "91"),
+        ("shop.GatewayError [%]: Unknown decline code %", "91"),
+        ("azure.core.exceptions.ResourceNotFoundError [%]: (%) It is gone", "ContainerNotFound"),
+    ],
+)
+def test_policies_can_select_a_code_that_gives_a_reason(template, code):
+    assert get_fingerprint(format_error(template.replace("%", code), HANDLER_FRAME)).error_code == code
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "ValidationError: {'ann.smith@shop.example': ['Already invited.']}",
+        "ValidationError: {'SKU123': ['Sold out.']}",
+        "ValidationError: 1 validation error for RootModel[dict[str, int]]\nann\n  Input should be an integer",
+    ],
+)
+def test_data_is_not_shown_as_a_field(line):
+    assert get_fingerprint(format_error(line, HANDLER_FRAME)).title == "ValidationError"
