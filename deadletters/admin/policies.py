@@ -19,7 +19,13 @@ from deadletters.admin.base import AuditedAdmin
 from deadletters.admin.columns import comment
 from deadletters.admin.forms import OptimisticLockForm, get_source_choices
 from deadletters.admin.policy_checks import find_doubt, format_error
-from deadletters.admin.policy_terms import REPEAT_LIMIT, describe_policy, describe_reason, get_reason_labels
+from deadletters.admin.policy_terms import (
+    REPEAT_LIMIT,
+    describe_policy,
+    describe_reason,
+    find_unexpected_effect,
+    get_reason_labels,
+)
 from deadletters.admin.prefill import PrefilledAdmin
 from deadletters.core import permissions
 from deadletters.core.digests import get_digest
@@ -40,17 +46,18 @@ from queues.models import SourcePause
 SIMULATE = "_simulate"
 """Name of the "Simulate" submit button."""
 CONFIRM = "_confirm"
-"""Name of the checkbox that saves a policy although it may match nothing."""
+"""Name of the checkbox that saves a policy despite the form's `doubts`."""
 NIGHT_OF_COOLDOWNS = {"max_recoveries": 8, "cooldown_seconds": 300}
 """For a source that cannot be probed. These recoveries span 10 to 21 hours."""
 
+_CONFIRMED_FIELDS = (*RecoveryPolicy.SELECTORS, "is_automatic", "is_safe_to_repeat")
 _CLASS_NAME = re.compile(r"[\w$+`<>]+(?:(?:\.|::)[\w$+`<>]+)*")
 
 
 class PolicyForm(OptimisticLockForm):
     """On "Simulate", computes the effect on existing letters and reports itself invalid, so nothing is saved.
 
-    It is also invalid, without errors, until the user confirms a `doubt` that the policy matches anything.
+    It is also invalid, without errors, until the user confirms any `doubts` about the policy's effect.
     """
 
     source = forms.ChoiceField(
@@ -60,10 +67,10 @@ class PolicyForm(OptimisticLockForm):
     )
 
     simulation: Simulation | None = None
-    doubt = ""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.doubts: list[str] = []
         if isinstance(field := self.fields.get("source"), forms.ChoiceField):  # A read-only page has no fields.
             # The inbox's policies cover the messages that were rejected on receipt.
             field.choices = [choice for choice in get_source_choices(self.instance.source) if choice[0] != BROKER]
@@ -114,6 +121,9 @@ class PolicyForm(OptimisticLockForm):
     def _refuse_declaration(self) -> ValidationError | None:
         cleaned = self.cleaned_data
         scope = RecoveryPolicy(source=cleaned.get("source", ""), message_type=cleaned.get("message_type", ""))
+        if scope.source in SOURCES:
+            message = "This applies only to connectors and remote sources. Uncheck it for a built-in queue."
+            return ValidationError(message, code="built_in_queue")
         if not scope.names_one_task:
             message = "Only one task can be declared. Choose its source, and enter its exact name without “*”."
             return ValidationError(message, code="not_one_task")
@@ -170,18 +180,24 @@ class PolicyForm(OptimisticLockForm):
     @property
     def scope_digest(self) -> str:
         """The value of the confirmation, which therefore does not cover a later edit."""
-        return get_digest({name: getattr(self.instance, name) for name in RecoveryPolicy.SELECTORS})
+        return get_digest({name: getattr(self.instance, name) for name in _CONFIRMED_FIELDS})
 
     def is_valid(self) -> bool:
         if not super().is_valid():
             return False
-        if not self.instance.pk or {*RecoveryPolicy.SELECTORS, "is_automatic"}.intersection(self.changed_data):
-            self.doubt = find_doubt(self.instance)
+        changed = set(_CONFIRMED_FIELDS).intersection(self.changed_data)
+        if not self.instance.is_safe_to_repeat:  # Withdrawing a declaration must take effect at once.
+            changed.discard("is_safe_to_repeat")
+        if not self.instance.pk or changed:
+            doubt = find_doubt(self.instance)
+            self.doubts = [f"This policy may match no letter. {doubt}"] if doubt else []
+            if effect := find_unexpected_effect(self.instance):
+                self.doubts.append(effect)
         if SIMULATE in self.data:
             before = RecoveryPolicy.objects.filter(pk=self.instance.pk).first()
             self.simulation = simulate(PolicyChange(before=before, after=self.instance))
             return False
-        return not self.doubt or self.data.get(CONFIRM) == self.scope_digest
+        return not self.doubts or self.data.get(CONFIRM) == self.scope_digest
 
     class Meta:
         labels = {
@@ -200,7 +216,7 @@ class PolicyForm(OptimisticLockForm):
             "cause": "Why the message was dead-lettered. A manual policy can leave it empty to match any cause.",
             "error_class": (
                 "With its module, as in the traceback: “smtplib.SMTPServerDisconnected”. Subclasses and causes do not"
-                " match. Leave empty for all errors."
+                " match, and a letter whose error changes leaves this policy. Leave empty to cover all errors."
             ),
             "error_code": "The text in brackets in a group's title, such as “HTTP 503”. Leave empty for all codes.",
             "is_automatic": (
@@ -210,7 +226,7 @@ class PolicyForm(OptimisticLockForm):
             "is_safe_to_repeat": (
                 "Check this only if the task is idempotent even when two copies run at once. Its automatic policies"
                 " then also cover logged errors and redeliveries, and this one covers killed workers. It needs one"
-                f" source and an exact task name. {REPEAT_LIMIT}"
+                f" connector or remote source, and an exact task name. {REPEAT_LIMIT}"
             ),
             "waits_for_canary": (
                 "Instead of a cooldown, try one letter of each group at a time, and recover the others when one"

@@ -86,18 +86,49 @@ def describe_policy(policy: RecoveryPolicy, group_letters: Sequence[DeadLetter])
     count_open = partial(_count_open, is_complete=simulation.is_complete)
     total = count_open(decisions.total() - sum(obstacles.values()) - exhausted)
     yield f"For {total} and for future failures, this policy {_describe_action(policy, ending)}."
+    if simulation.automated_by_others:
+        yield f"It also lets other policies recover {count_open(simulation.automated_by_others)}."
     if exhausted:
         yield f"It immediately {ending} {count_open(exhausted)} with no recoveries left."
     for obstacle, count in obstacles.items():
         yield f"It skips {count_open(count)} with {obstacle}."
     if unparsed := simulation.counts.get(Effect.UNPARSED):
         yield f"It may also apply to {count_open(unparsed)} whose error no worker has parsed yet."
-    if policy.is_automatic and policy.max_recoveries and policy.names_one_task:
+    if policy.is_automatic and policy.max_recoveries and format_error(policy):
+        yield (
+            "A letter leaves this policy if it fails with another error, for example from a half-started server. To"
+            " cover all errors, empty the error class and code."
+        )
+    if policy.is_automatic and policy.max_recoveries and policy.names_one_task and policy.source not in SOURCES:
         yield from _describe_declaration(policy)
     if (policy.is_automatic or policy.cause == Cause.NO_HANDLER) and not is_recovery_enabled():
         yield "Nothing is recovered at the moment, because the recovery schedule is disabled."
     if group_letters:
         yield from _describe_group(policy, group_letters)
+
+
+def find_unexpected_effect(policy: RecoveryPolicy) -> str:
+    """Return why a valid policy, which need not be saved, recovers more or fewer letters than it selects, or ""."""
+    if not policy.is_automatic or not policy.max_recoveries:
+        return ""
+    policy = copy(policy)
+    policy.pk = policy.pk or UNSAVED_ID
+    simulation = simulate(PolicyChange(before=None, after=policy), seconds=COUNT_SECONDS)
+    count_open = partial(_count_open, is_complete=simulation.is_complete)
+    if policy.is_safe_to_repeat:
+        rule = "“Safe to repeat” applies to the whole task, whatever its error"
+        if simulation.automated_by_others:
+            return f"{rule}, so other policies will also recover {count_open(simulation.automated_by_others)}."
+        if not simulation.is_complete:
+            return f"{rule}, so other policies may also recover letters. The count did not finish."
+
+    blocked = simulation.decisions[Decision.HAS_WARNINGS] + simulation.decisions[Decision.IN_FLIGHT]
+    if not blocked or blocked < simulation.decisions.total():
+        return ""
+    text = f"This policy skips every matching letter that was checked: {count_open(blocked)} with a warning."
+    if not policy.is_safe_to_repeat and policy.source not in SOURCES:
+        text += " Logged errors, redeliveries and killed workers need “Safe to repeat” in a policy for the exact task."
+    return text
 
 
 def _count_open(count: int, *, is_complete: bool) -> str:

@@ -86,12 +86,14 @@ class Simulation:
     """The affected letters by effect. If `is_complete` is False, only the newest `scanned` letters were checked.
 
     `decisions` counts the open letters to which the changed policy then applies, whether they are affected or not.
-    `automated` counts the letters that needed a person, and are then recovered.
+    `automated` counts the letters that needed a person, and are then recovered. `automated_by_others` counts those of
+    them to which another policy applies.
     """
 
     decisions: Counter[Decision] = field(default_factory=Counter)
     letter_ids: dict[Effect, list[UUID]] = field(default_factory=dict)
     automated: int = 0
+    automated_by_others: int = 0
     scanned: int = 0
     is_complete: bool = False
 
@@ -117,6 +119,8 @@ class Simulation:
                 self.letter_ids.setdefault(after, []).append(letter_id)
             if before is Effect.MANUAL and get_outlook(new) in (Decision.DUE, Decision.SCHEDULED):
                 self.automated += 1
+                if not policy or new.policy_id != policy.pk:
+                    self.automated_by_others += 1
 
     def describe(self) -> str:
         """Summarise the result in one sentence."""

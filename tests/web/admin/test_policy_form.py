@@ -13,11 +13,16 @@ pytestmark = pytest.mark.django_db
 POLICY = {"name": "ours", "source": "billing", "message_type": "billing.charge", "is_automatic": "on"}
 POLICY |= {"max_recoveries": "3", "cooldown_seconds": "60", "exhausted_action": "hold"}
 DECLARED = {"is_safe_to_repeat": "on"}
+LOGGED = {"type": "mail.send", "warnings": ["It logged an error."], "warning_codes": ["may_have_run"]}
 
 
 @pytest.fixture
-def save(admin_client):
-    worker = RemoteWorker()
+def worker():
+    return RemoteWorker()
+
+
+@pytest.fixture
+def save(admin_client, worker):
     worker.fail(error="bank.Unavailable [HTTP 503]: later")
     worker.beat()
 
@@ -37,6 +42,7 @@ def list_codes(response):
     [
         ({**DECLARED, "message_type": "billing.*"}, "not_one_task"),
         ({**DECLARED, "source": "", "cause": "imported"}, "not_one_task"),
+        ({**DECLARED, "source": "wh_inbox", "cause": "worker_lost"}, "built_in_queue"),
         ({**DECLARED, "is_automatic": ""}, "not_automatic"),
         ({**DECLARED, "max_recoveries": "0"}, "not_automatic"),
         ({"error_class": "bank.*"}, "no_match"),
@@ -56,9 +62,10 @@ def test_link_cannot_preselect_the_declaration(admin_client):
 
 @pytest.mark.parametrize(
     "values",
-    [{"message_type": "other"}, {"source": "wh_inbox", "cause": "terminal"}, {"_saveasnew": "1", "error_code": "1"}],
+    [{"message_type": "other"}, {"source": "shop"}, {"_saveasnew": "1", "error_code": "1"}],
 )
 def test_declaration_does_not_carry_over(save, values):
+    RemoteWorker("shop")
     save(**DECLARED)
 
     assert list_codes(save(RecoveryPolicy.objects.get(name="ours"), **DECLARED, **values)) == ["carried_over"]
@@ -96,6 +103,47 @@ def test_policy_that_may_match_nothing_needs_a_confirmation(save, values, hint):
     confirmed = values | {"_confirm": select_one(response, "#policy-doubt input")["value"]}
     assert select(save(**confirmed | {"error_code": "edited"}), "#policy-doubt")
     assert save(**confirmed).status_code == 302
+
+
+@pytest.mark.parametrize("message_type", ["mail.send", "mail.*"])
+def test_policy_whose_letters_all_have_warnings_needs_a_confirmation(save, worker, message_type):
+    worker.fail(id="logged", **LOGGED)
+
+    response = save(message_type=message_type)
+
+    assert "Safe to repeat" in get_text(response, "#policy-doubt")
+    confirmation = select_one(response, "#policy-doubt input")["value"]
+    assert save(message_type=message_type, _confirm=confirmation).status_code == 302
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_declaration_that_frees_letters_of_other_policies_needs_its_own_confirmation(save, worker, is_saved):
+    RecoveryPolicy.objects.create(name="mail", message_type="mail.*", cause="imported", max_recoveries=3)
+    for number, error in enumerate(["OSError: down", "KeyError: stats", "KeyError: stats"]):
+        worker.fail(id=str(number), error=error, **LOGGED)
+    values = {"message_type": "mail.send", "error_class": "OSError"}
+    values["_confirm"] = select_one(save(**values), "#policy-doubt input")["value"]
+    if is_saved:
+        assert save(**values).status_code == 302
+    policy = RecoveryPolicy.objects.filter(name="ours").first()
+
+    response = save(policy, **values, **DECLARED)
+
+    assert "2 open letters" in get_text(response, "#policy-doubt")
+    assert "2 open letters" in get_text(response, "#policy-summary")
+    values["_confirm"] = select_one(response, "#policy-doubt input")["value"]
+    assert save(policy, **values, **DECLARED).status_code == 302
+
+
+def test_declaration_needs_a_confirmation_if_its_letters_cannot_be_counted(save, monkeypatch):
+    monkeypatch.setattr("deadletters.admin.policy_terms.COUNT_SECONDS", 0)
+
+    assert select(save(**DECLARED), "#policy-doubt")
+
+
+def test_summary_warns_that_a_letter_can_leave_an_error_policy(save):
+    assert "another error" in get_text(save(error_class="bank.Unavailable", _simulate="1"), "#policy-summary")
+    assert "another error" not in get_text(save(_simulate="1"), "#policy-summary")
 
 
 def test_registered_task_needs_a_confirmation_only_if_its_policy_is_overridden(save):
