@@ -11,24 +11,13 @@ from django.apps import apps as global_apps
 from django.apps.registry import Apps
 from django.db import DEFAULT_DB_ALIAS, router, transaction
 
-from deadletters.alerts.channels import ACTOR
-from deadletters.audit import log
-from deadletters.conf import conf
+from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.core.permissions import GROUPS, VIEW
-from deadletters.models import AlertKind, AlertRule
 from deadletters.policies.defaults import DEFAULT_POLICIES
 from deadletters.subjects.rules import record_settings
 from queues.migrating import has_table, is_migrated
 
 APP_LABELS = ("deadletters", "queues")
-DEFAULT_CHANNEL = "default"
-DEFAULT_ALERTS = (
-    AlertKind.NEW_GROUP,
-    AlertKind.REGRESSION,
-    AlertKind.LETTERS_HELD,
-    AlertKind.RUN_STOPPED,
-    AlertKind.CONNECTOR_SILENT,
-)
 
 
 def before_migrate(app_config: AppConfig, using: str, **_: Any) -> None:
@@ -111,16 +100,3 @@ def create_default_policies(using: str, apps: Apps = global_apps) -> None:
         [policy_model(**values) for values in DEFAULT_POLICIES],
         ignore_conflicts=True,  # migrate may run concurrently
     )
-
-
-@transaction.atomic
-def create_default_alert_rules() -> None:
-    """Create rules for the default channel, unless there has ever been a rule. The audit log remembers deleted ones."""
-    if DEFAULT_CHANNEL not in conf().alert_channels:
-        return
-    if AlertRule.objects.exists() or log.has_recorded("alert_rule_added", "alert_rule_deleted"):
-        return
-    for kind in DEFAULT_ALERTS:
-        rule = AlertRule.objects.create(name=str(kind.label), kind=kind, channel=DEFAULT_CHANNEL)
-        values = {"id": rule.pk, "name": rule.name, "kind": rule.kind, "channel": rule.channel}
-        log.record(actor=ACTOR, action="alert_rule_added", after=values)

@@ -23,6 +23,7 @@ MAX_RETENTION_DAYS = 36_500
 MIN_TOKEN_LENGTH = 16
 CLOSED_STATUSES = ("recovered", "redelivered", "given_up")
 MAX_OBSERVATION_SECONDS = 24 * 3600
+MAX_EPISODE_QUIET_SECONDS = 24 * 3600
 MAX_WAIT_SECONDS = 30 * 24 * 3600
 
 
@@ -75,6 +76,9 @@ class Conf:
     alert_channels: Mapping[str, str] = field(default_factory=dict, repr=False)
     """Apprise URLs by name. Alert rules refer to the names."""
 
+    episode_quiet_seconds: float = 3600
+    """How long a group must have had no failure before its episode ends, if its letters are finished."""
+
     base_url: str = ""
     """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
 
@@ -97,6 +101,7 @@ class Conf:
             raise InvalidSetting("METRICS_TOKEN", MASK, f"a string of at least {MIN_TOKEN_LENGTH} characters")
         _check_seconds("OBSERVATION_SECONDS", self.observation_seconds, MAX_OBSERVATION_SECONDS)
         _check_seconds("WAIT_SECONDS", self.wait_seconds, MAX_WAIT_SECONDS)
+        _check_seconds("EPISODE_QUIET_SECONDS", self.episode_quiet_seconds, MAX_EPISODE_QUIET_SECONDS)
         _check_subject_rules(self.subject_rules)
         _check_decoders(self.decoders)
         if not isinstance(self.connectors, Mapping):

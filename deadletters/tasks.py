@@ -8,7 +8,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Now
 
-from deadletters.alerts.services import check_rules
+from deadletters.alerts.services import check_rules, get_check_interval
 from deadletters.connectors import Connector
 from deadletters.connectors.celery import running, task_counts, workers
 from deadletters.connectors.importing import importer
@@ -75,7 +75,7 @@ def list_work() -> list[periodic.Work]:
         Work(name="sweep recoveries", function=timeouts.sweep),
         *progress.WORK,
         Work(name="apply retention", function=apply_retention),
-        Work(name="check alerts", function=check_alerts, seconds=30),
+        Work(name="check alerts", function=check_alerts, seconds=get_check_interval()),
         Work(name="index letters", function=update_index, is_needed=search.is_waiting, only_if_needed=True),
         Work(name="clean up letters", function=cleanup, seconds=300),
     ]

@@ -7,14 +7,20 @@ from dataclasses import asdict, dataclass
 from inspect import signature
 from typing import Any, ClassVar
 
+from django.db.models import QuerySet
+
 from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from queues import publish
+from queues.core.messages import stream_uuid
+from queues.models import OutboxMessage
 from queues.transports.base import OutgoingMessage
 
 DESTINATION_PREFIX = "alert:"
 TIMEOUT_SECONDS = 30
+MAX_ATTEMPTS = 400
+"""About a day with the default backoff. The notification then becomes a dead letter, and the next one is tried."""
 ACTOR = log.Actor(name="alerts")
 DELIVERED = "alert_delivered"
 """The audit action for the first notification that a channel has accepted."""
@@ -65,6 +71,7 @@ class Notification:
     title: str
     body: str
     link: str = ""
+    is_success: bool = False
 
 
 def neutralize(text: str, *, keep_dots: bool = False) -> str:
@@ -90,8 +97,18 @@ def is_valid_url(url: str) -> bool:
 
 
 def enqueue(channel: str, notification: Notification) -> None:
-    """Store a notification in the outbox, in the current transaction. It is retried like any other message."""
-    publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=DESTINATION_PREFIX + channel)
+    """Store a notification in the outbox, in the current transaction.
+
+    Each channel is a stream. That keeps its notifications in order, and a channel that hangs occupies only one thread.
+    """
+    name = DESTINATION_PREFIX + channel
+    publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=name, stream=name, max_attempts=MAX_ATTEMPTS)
+
+
+def select_failing() -> QuerySet[OutboxMessage]:
+    """Return the queued notifications that their channels have not accepted."""
+    stream_ids = [stream_uuid(DESTINATION_PREFIX + channel) for channel in conf().alert_channels]
+    return OutboxMessage.objects.filter(stream_id__in=stream_ids, processed_at=None, error__isnull=False)
 
 
 def send(channel: str, notification: Notification) -> None:
@@ -114,7 +131,7 @@ def send(channel: str, notification: Notification) -> None:
         title=neutralize(notification.title, keep_dots=keep_dots),
         body=f"{neutralize(notification.body, keep_dots=keep_dots)}\n{notification.link}".strip(),
         body_format=NotifyFormat.TEXT,
-        notify_type=NotifyType.FAILURE,
+        notify_type=NotifyType.SUCCESS if notification.is_success else NotifyType.FAILURE,
         **options,
     )
     if not result:

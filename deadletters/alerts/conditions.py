@@ -1,11 +1,11 @@
 """The conditions of alert rules. Each function returns what currently matches a rule, whether or not it is new.
 
 A rule that has a source considers only the letters, runs and workers of that source. One that has a message type
-considers only the letters of such types, whichever groups and runs they are in.
+considers only the letters of such types, whichever groups and runs they are in. For episodes, see `episodes.py`.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 from urllib.parse import urlencode
@@ -28,12 +28,13 @@ from deadletters.conf import conf
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.errors.fingerprints import VERSION
-from deadletters.groups.queries import group_types, holds, sources
+from deadletters.groups.queries import group_types, sources
 from deadletters.groups.queries.group_types import GroupType
 from deadletters.groups.queries.mutes import IsFullyMuted
+from deadletters.groups.queries.waits import count_waits
 from deadletters.letters.descriptions import described
 from deadletters.letters.queries.sources import get_filter_value
-from deadletters.lifecycle import Decision
+from deadletters.lifecycle import HOLD_REASONS
 from deadletters.models import (
     AlertKind,
     AlertRule,
@@ -47,6 +48,7 @@ from deadletters.models import (
     RecoveryItem,
     RecoveryStatus,
     RemoteSource,
+    RunKind,
     RunState,
     SourceToken,
 )
@@ -71,13 +73,24 @@ _HAS_DEPLOYED = Func(
 
 @dataclass(frozen=True, kw_only=True)
 class Finding:
-    """A match of a rule. `key` identifies it from one check to the next, and `path` is its page in the dashboard."""
+    """A match of a rule. `key` identifies it from one check to the next, and `path` is its page in the dashboard.
+
+    Attributes:
+        topic: Many findings of one topic are sent as a summary. The default is the rule's condition.
+        counts: Numbers of letters by outcome, which a summary adds up.
+        group, started_at: The group that the finding is about and, if it says that failures have begun, when.
+    """
 
     key: str
     summary: str
     detail: str = ""
     path: str
     sources: Sequence[str] = ()
+    topic: str = ""
+    counts: Mapping[str, int] = field(default_factory=dict)
+    is_success: bool = False
+    group: FailureGroup | None = None
+    started_at: datetime | None = None
 
 
 def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -99,7 +112,7 @@ def find_new_groups(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         else:
             is_first = group.is_new or first_seen_at >= since
         if is_first:
-            yield _describe_group(rule, group, types, "New error")
+            yield replace(_describe_types(rule, group, types, "New error"), started_at=group.first_seen_at)
 
 
 def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -110,8 +123,8 @@ def find_regressions(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         has_regressed = Q(state=GroupState.REGRESSED, state_at__gte=since)
     for group, types in _list_types(rule, _get_groups(rule, now).filter(has_regressed)):
         if failing := _keep_failing(group, types, group.regressed_after or group.state_at):
-            finding = _describe_group(rule, group, failing, "Regression")
-            yield replace(finding, key=f"{group.pk}:{group.state_at.timestamp()}")
+            finding = _describe_types(rule, group, failing, "Regression")
+            yield replace(finding, key=f"{group.pk}:{group.state_at.timestamp()}", started_at=group.state_at)
 
 
 def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -127,12 +140,12 @@ def find_spikes(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     spiking = groups.filter(pk__in=totals.filter(total__gte=rule.threshold))
     for group, types in _list_types(rule, spiking):
         if failing := _keep_failing(group, types, since):
-            yield _describe_group(rule, group, failing, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
+            yield _describe_types(rule, group, failing, f"At least {rule.threshold:,} failures in {rule.minutes:,} min")
 
 
 def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     cutoff = now - timedelta(minutes=rule.minutes)
-    yield from _find_holds(rule, now, f"Held, and older than {rule.minutes:,} min", Q(dead_lettered_at__lt=cutoff))
+    yield from _find_old_holds(rule, now, cutoff)
     fingerprint = OuterRef("fingerprint")
     old = (
         _get_unmuted_letters(rule, now)
@@ -153,24 +166,29 @@ def find_old_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     groups = groups.annotate(old_type=Subquery(fingerprints.filter(old_type__isnull=False).values("old_type")[:1]))
     for group, types in _list_types(rule, groups.filter(Q(old_type__isnull=False))):
         waiting = [each for each in types if each.name == group.old_type]
-        yield _describe_group(rule, group, waiting or types, f"Open for more than {rule.minutes:,} min")
+        yield _describe_types(rule, group, waiting or types, f"Open for more than {rule.minutes:,} min")
 
 
-def find_held_letters(rule: AlertRule, now: datetime) -> Iterator[Finding]:
-    return _find_holds(rule, now, "Letters held", Q())
-
-
-def _find_holds(rule: AlertRule, now: datetime, label: str, condition: Q) -> Iterator[Finding]:
-    # A letter without an event has been held since before an upgrade.
-    letters = _get_unmuted_letters(rule, now).filter(condition, last_event__isnull=False)
-    group_holds = holds.find_unattended(letters.exclude(message_type=ALERT_MESSAGE_TYPE), rule.source, now=now)
-    by_group = {hold.group_id: hold for hold in group_holds}
-    for group, types in _list_types(rule, _get_groups(rule, now).filter(pk__in=list(by_group))):
-        hold = by_group[group.pk]
-        held = [each for each in types if (each.name, each.source) == (hold.message_type, hold.source)]
-        decision = Decision(hold.reason)
-        finding = _describe_group(rule, group, held or types, label)
-        yield replace(finding, detail=f"{decision.reason} {decision.way_out}\n{finding.detail}")
+def _find_old_holds(rule: AlertRule, now: datetime, cutoff: datetime) -> Iterator[Finding]:
+    old = (
+        _get_unmuted_letters(rule, now)
+        .filter(error_fingerprint=OuterRef("fingerprint"), error_fingerprint_version=OuterRef("version"))
+        .filter(recovery_status=RecoveryStatus.HELD, hold_reason__isnull=False, dead_lettered_at__lt=cutoff)
+        .filter(last_event__isnull=False)  # Otherwise the letter has been held since before an upgrade.
+        .order_by("hold_reason")  # Only the index of the system's holds fits this ordering.
+    )
+    counts = GroupCount.objects.filter(recovery_status=RecoveryStatus.HELD, n__gt=0)
+    with_old = counts.alias(reason=Subquery(old.values("hold_reason")[:1])).filter(reason__isnull=False)
+    group_ids = GroupFingerprint.objects.filter(fingerprint__in=with_old.values("fingerprint")).values("group")
+    groups = list(_get_groups(rule, now).filter(pk__in=group_ids)[:MAX_FINDINGS])
+    waits = count_waits([group.pk for group in groups], source=rule.source, prefix=rule.message_type, now=now)
+    label = f"Held, and older than {rule.minutes:,} min"
+    for group in groups:
+        for wait in waits[group.pk]:
+            if wait.needs_person and wait.decision in HOLD_REASONS and matches_type(rule, wait.message_type):
+                finding = describe_group(rule, group, label, names=[wait.message_type], source_tables=[wait.source])
+                yield replace(finding, detail=f"{wait.decision.reason} {wait.decision.way_out}\n{finding.detail}")
+                break
 
 
 def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
@@ -184,10 +202,13 @@ def find_stopped_runs(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         .exclude(stop_reason=StopReason.BY_USER)
         .filter(~Exists(items) | Exists(items.exclude(Exists(alert_letters))))
     )
+    if get_episode_rules(rule).exists():  # The policy takes these letters up again, or the episode reports them.
+        reasons = [StopReason.CANARY_FAILED, StopReason.TOO_MANY_FAILURES, StopReason.NO_MATCHES]
+        runs = runs.exclude(kind=RunKind.SCHEDULE, stop_reason__in=reasons)
     for run in runs.order_by("-finished_at")[:MAX_FINDINGS]:
         letters = _get_letters(rule).filter(pk__in=run.items.values("dead_letter_id"))
         names = letters.values_list("message_type", flat=True)[:1]
-        if rule.message_type and not any(_matches_type(rule, name) for name in names):
+        if rule.message_type and not any(matches_type(rule, name) for name in names):
             continue
         yield Finding(
             key=f"{run.pk}:paused" if run.pause_reason else str(run.pk),
@@ -248,7 +269,6 @@ CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
     AlertKind.REGRESSION: find_regressions,
     AlertKind.SPIKE: find_spikes,
     AlertKind.OLD_LETTER: find_old_letters,
-    AlertKind.LETTERS_HELD: find_held_letters,
     AlertKind.RUN_STOPPED: find_stopped_runs,
     AlertKind.WORKER_SILENT: find_silent_workers,
     AlertKind.CONNECTOR_SILENT: find_silent_connectors,
@@ -278,17 +298,29 @@ def _get_window_start(rule: AlertRule, now: datetime) -> datetime:
     return max(rule.created_at, now - EVENT_WINDOW)
 
 
-def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
-    """Return the groups that a rule may report."""
-    groups = FailureGroup.objects.filter(~IsFullyMuted(now, rule.source)).exclude(title="").order_by("-last_seen_at")
+def get_episode_rules(rule: AlertRule) -> QuerySet[AlertRule]:
+    """Return the rules that announce the episodes of the same letters to the same channel."""
+    rules = AlertRule.objects.filter(kind=AlertKind.EPISODE, is_enabled=True)
+    return rules.filter(channel=rule.channel, source=rule.source, message_type=rule.message_type)
+
+
+def get_settled_groups() -> QuerySet[FailureGroup]:
+    """Return the groups whose title and inherited triage are known."""
+    groups = FailureGroup.objects.exclude(title="")
     if FailureGroup.objects.filter(upgraded_at__isnull=False).exists():
         # These may turn out to be parts of upgraded groups.
         unchecked = GroupFingerprint.objects.filter(version=VERSION, site=None)
         groups = groups.exclude(pk__in=unchecked.values("group"), upgraded_at=None)
+    return groups
+
+
+def _get_groups(rule: AlertRule, now: datetime) -> QuerySet[FailureGroup]:
+    """Return the groups that a rule may report."""
+    groups = get_settled_groups().filter(~IsFullyMuted(now, rule.source)).order_by("-last_seen_at")
     return groups.filter(group_types.has_any(_get_letters(rule))) if rule.message_type else groups
 
 
-def _matches_type(rule: AlertRule, name: str) -> bool:
+def matches_type(rule: AlertRule, name: str) -> bool:
     # Failed notifications would cause a loop, and a rule must not find out how a masked type continues.
     return name != ALERT_MESSAGE_TYPE and mask_text(name).startswith(rule.message_type)
 
@@ -298,7 +330,7 @@ def _list_types(rule: AlertRule, matching: QuerySet[FailureGroup]) -> Iterator[t
     groups = list(matching[:MAX_FINDINGS])
     types = group_types.list_types([group.pk for group in groups], prefix=rule.message_type, source=rule.source)
     for group in groups:
-        if matching_types := [each for each in types[group.pk] if _matches_type(rule, each.name)]:
+        if matching_types := [each for each in types[group.pk] if matches_type(rule, each.name)]:
             yield group, matching_types
 
 
@@ -307,13 +339,21 @@ def _keep_failing(group: FailureGroup, types: Sequence[GroupType], since: dateti
     return [each for each in types if each.last_seen_at >= max(since, group.upgraded_at or since)]
 
 
-def _describe_group(rule: AlertRule, group: FailureGroup, types: Sequence[GroupType], label: str) -> Finding:
-    names = list(dict.fromkeys(each.name for each in types))
+def _describe_types(rule: AlertRule, group: FailureGroup, types: Sequence[GroupType], label: str) -> Finding:
+    return describe_group(rule, group, label, names=[t.name for t in types], source_tables=[t.source for t in types])
+
+
+def describe_group(
+    rule: AlertRule, group: FailureGroup, label: str, *, names: Sequence[str], source_tables: Sequence[str]
+) -> Finding:
+    """Return a finding about a group's letters of these types. Erasure looks for the title between ": " and " in "."""
+    names = list(dict.fromkeys(names))
     listed = ", ".join(map(mask_text, names[:MAX_NAMES])) + (" and other types" if names[MAX_NAMES:] else "")
     return Finding(
         key=str(group.pk),
         summary=f"{label}: {described(group).title} in {listed}",
         detail=group.sample_message,
         path=add_source(group.get_absolute_url(), rule),
-        sources=sorted({each.source for each in types}),
+        sources=sorted(set(source_tables)),
+        group=group,
     )

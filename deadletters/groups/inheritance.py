@@ -14,7 +14,6 @@ from deadletters.errors.fingerprints import SQL_VERSION, VERSION, Fingerprint
 from deadletters.groups import regrouping, rollup
 from deadletters.groups.queries.lookup import MAX_FINGERPRINTS, FingerprintKey
 from deadletters.models import (
-    Alert,
     DeadLetter,
     FailureGroup,
     GroupAlias,
@@ -124,10 +123,7 @@ def _copy_triage(source: FailureGroup, target: FailureGroup) -> None:
     for note in source.notes.values("text", "author", "written_at"):
         if not target.notes.filter(**note).exists():
             target.notes.create(**note)
-    alerts = list(Alert.objects.filter(key__contains=str(source.pk)))
-    for alert in alerts:
-        alert.pk, alert.key = None, alert.key.replace(str(source.pk), str(target.pk))
-    Alert.objects.bulk_create(alerts, ignore_conflicts=True)
+    regrouping.copy_alerts(source, target)
 
 
 def _check_for_regression(key: FingerprintKey) -> None:

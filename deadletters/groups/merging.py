@@ -162,6 +162,7 @@ def unmerge_group(*, group_id: UUID, user: Any, reason: str = "", row_version: i
     combined.notes.filter(pk__in=snapshot["notes"]).update(group=group)
     combined.aliases.filter(pk__in=snapshot["aliases"]).update(group=group)
     regrouping.copy_legal_holds(combined, group)
+    regrouping.copy_alerts(combined, group)
 
     for changed_group in (group, combined):
         changed_group.last_seen_at = _find_last_seen(changed_group)

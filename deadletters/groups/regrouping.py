@@ -9,7 +9,16 @@ from django.utils import timezone
 
 from deadletters.core.rights import combine_sources
 from deadletters.groups.queries.mutes import has_mute
-from deadletters.models import DeadLetter, Disposition, FailureGroup, GroupCount, GroupState, LegalHold, RecoveryStatus
+from deadletters.models import (
+    Alert,
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    GroupCount,
+    GroupState,
+    LegalHold,
+    RecoveryStatus,
+)
 from queues.db import execute
 from queues.store.controls import database_now
 
@@ -53,6 +62,14 @@ def copy_legal_holds(previous: FailureGroup, target: FailureGroup) -> None:
             LegalHold.objects.create(group_id=target.pk, **values)
 
 
+def copy_alerts(previous: FailureGroup, target: FailureGroup) -> None:
+    """Keep `target`, which gets letters from `previous`, from repeating what was announced about them."""
+    alerts = list(Alert.objects.filter(key__contains=str(previous.pk)))
+    for alert in alerts:
+        alert.pk, alert.key, alert.letters = None, alert.key.replace(str(previous.pk), str(target.pk)), None
+    Alert.objects.bulk_create(alerts, ignore_conflicts=True)
+
+
 def transfer_letter_holds(letters: QuerySet[DeadLetter], target: FailureGroup) -> None:
     """Make `target` the group that holds these letters, so that releasing it releases them."""
     letter_ids = list(letters.select_for_update().order_by("pk").values_list("pk", flat=True))
@@ -68,5 +85,6 @@ def save_regrouped(group: FailureGroup) -> None:
         total=Sum("n", default=0), open=Sum("n", filter=Q(recovery_status=RecoveryStatus.PENDING), default=0)
     )
     group.letters, group.open_letters = counts["total"], counts["open"]
+    group.changed_at = database_now()
     group.row_version += 1
     group.save()

@@ -33,10 +33,17 @@ def add_hold_rules(apps: Any, schema_editor: Any) -> None:
         rules.get_or_create(name="Letters held", kind="letters_held", **scope)
 
 
+def delete_hold_rules(apps: Any, schema_editor: Any) -> None:
+    """Earlier versions would fail to check these rules."""
+    if schema_editor.connection.vendor == "postgresql":
+        rules = apps.get_model("deadletters", "AlertRule").objects.using(schema_editor.connection.alias)
+        rules.filter(kind="letters_held").delete()
+
+
 class Migration(migrations.Migration):
     dependencies = [("deadletters", "0037_lifecycle")]
 
     operations = [
         migrations.RunPython(convert_letters, restore_warnings),
-        migrations.RunPython(add_hold_rules, migrations.RunPython.noop),
+        migrations.RunPython(add_hold_rules, delete_hold_rules),
     ]

@@ -10,11 +10,12 @@ ALERT_MESSAGE_TYPE = "deadletters.Alert"
 
 
 class AlertKind(models.TextChoices):
+    EPISODE = "episode", _("Episode")
+    NEEDS_PERSON = "needs_person", _("Needs a person")
     NEW_GROUP = "new_group", _("New group")
     REGRESSION = "regression", _("Regression")
     SPIKE = "spike", _("Spike")
     OLD_LETTER = "old_letter", _("Letter open for too long")
-    LETTERS_HELD = "letters_held", _("Letters held")
     RUN_STOPPED = "run_stopped", _("Recovery run stopped")
     WORKER_SILENT = "worker_silent", _("Workers silent")
     CONNECTOR_SILENT = "connector_silent", _("Source silent")
@@ -58,13 +59,32 @@ class AlertRule(models.Model):
 class Alert(models.Model):
     """Records that a rule has notified about `key`, such as a group, so that it does not do so again.
 
-    The row is deleted once the condition has been false for a while, which rearms the rule.
+    The row is deleted once the condition has been false for a while, which rearms the rule. A rule about episodes
+    instead keeps one row for each group, and only such rows use the nullable fields. See `alerts.episodes`.
+
+    Attributes:
+        read_until: The last failure or recovery attempt of the episodes that have ended.
+        group_changed_at: The group's `changed_at` when it was last read, which was at `last_seen_at`.
+        due_at: While an episode is open, when to read it again.
+        announced_at: When the start of an episode was last announced.
+        started_at: The start of the open episode, once anything about it has been announced.
+        failed_at: Its last failure, once its start has been announced.
+        needed_person_at: When it was announced that it needs a person.
+        letters: The most letters that it has had, which shows whether some have left the group.
     """
 
     id = models.BigAutoField(primary_key=True)
     rule = models.ForeignKey(AlertRule, models.CASCADE, db_index=False, related_name="alerts")
     key = models.TextField()
     last_seen_at = models.DateTimeField()
+    read_until = models.DateTimeField(null=True)
+    group_changed_at = models.DateTimeField(null=True)
+    due_at = models.DateTimeField(null=True)
+    announced_at = models.DateTimeField(null=True)
+    started_at = models.DateTimeField(null=True)
+    failed_at = models.DateTimeField(null=True)
+    needed_person_at = models.DateTimeField(null=True)
+    letters = models.IntegerField(null=True)
 
     class Meta:
         db_table = "deadletters_alerts"

@@ -3,10 +3,9 @@
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from django.db.models import Value
-from django.db.models.functions import Coalesce, Left
+from django.db.models.functions import Left
 
-from deadletters.alerts.channels import DELIVERED, DESTINATION_PREFIX
+from deadletters.alerts.channels import DELIVERED, select_failing
 from deadletters.audit.log import has_recorded
 from deadletters.conf import conf
 from deadletters.connectors.celery.workers import has_workers
@@ -14,7 +13,6 @@ from deadletters.connectors.registry import get_connectors
 from deadletters.models import AlertRule, ConnectorState, DeadLetter, FailureGroup, RecoveryStatus, SourceWorker
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
 from deadletters.models.letters import TYPE_PREFIX
-from queues.models import OutboxMessage
 
 SETUP_PERIOD = timedelta(days=3)
 """An installation whose first failure is older than this is established, even if it has never sent an alert."""
@@ -45,13 +43,8 @@ def get_setup(now: datetime) -> Setup:
     # An import of a source with workers succeeds even if it has none.
     importing = [name for name, connector in get_connectors().items() if not has_workers(connector)]
     imports = ConnectorState.objects.filter(name__in=importing, last_import_at__isnull=False)
-    # A failing alert waits in the outbox, and then becomes a letter. `lane` and `prefix` match the indexes.
-    retried = OutboxMessage.objects.alias(lane=Coalesce("destination", Value(""))).filter(
-        lane__in=[DESTINATION_PREFIX + name for name in conf().alert_channels],
-        stream_id=None,
-        processed_at=None,
-        error__isnull=False,
-    )
+    # A failing alert waits in the outbox, and then becomes a letter. `prefix` matches the index.
+    retried = select_failing()
     undelivered = DeadLetter.objects.alias(prefix=Left("message_type", TYPE_PREFIX)).filter(
         prefix=ALERT_MESSAGE_TYPE,
         message_type=ALERT_MESSAGE_TYPE,

@@ -8,7 +8,16 @@ from typing import Any
 from deadletters.standalone.environment import env
 
 VARIABLE = "DEADLETTERS_CONFIG"
-KEYS = {"connectors", "subject_rules", "decoders", "links", "subject_links", "observation_seconds", "sign_in"}
+KEYS = {
+    "connectors",
+    "subject_rules",
+    "decoders",
+    "links",
+    "subject_links",
+    "observation_seconds",
+    "episode_quiet_seconds",
+    "sign_in",
+}
 MAX_IDLE_MINUTES = 365 * 24 * 60
 
 _REFERENCE = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]*)\}")

@@ -17,6 +17,7 @@ AMPLE_SECONDS = 600
 
 _BUDGETS = (
     "deadletters.admin.policy_terms.COUNT_SECONDS",
+    "deadletters.alerts.episodes.CHECK_SECONDS",
     "deadletters.connectors.celery.running.LOST_TASKS_SECONDS",
     "deadletters.connectors.rabbitmq.connector.CONSUMER_CHECK_SECONDS",
     "deadletters.connectors.remote.batches.TIMEOUT_SECONDS",

@@ -328,8 +328,9 @@ def test_connector_that_does_not_poll_is_never_silent(settings, webhooks):
 
 
 def test_failed_notification_is_dead_lettered_and_never_reported(webhooks, fail, configure):
-    configure(MAX_ATTEMPTS=1)
+    configure(MAX_ATTEMPTS_OVERRIDE=1)
     create_rule(AlertKind.NEW_GROUP, "broken")
+    create_rule(AlertKind.EPISODE, "broken")
     fail()
     check()
     rollup.roll_up()

@@ -1,9 +1,12 @@
 """An installation that has never had an alert rule gets rules for its default channel."""
 
+from importlib import import_module
+
 import pytest
 from django.apps import apps
+from django.db import connection
 
-from deadletters import bootstrap
+from deadletters import bootstrap, tasks
 from deadletters.models import AlertRule
 from deadletters.standalone.environment import get_alert_channels, get_base_url
 from tests.support.admin_rows import admin_url
@@ -26,7 +29,35 @@ def migrate(settings):
 
 def test_rules_are_created_once_the_default_channel_exists(migrate):
     assert migrate("chat") == []
-    assert migrate() == migrate() == ["connector_silent", "letters_held", "new_group", "regression", "run_stopped"]
+    assert migrate() == migrate() == ["connector_silent", "episode", "new_group", "regression", "run_stopped"]
+
+
+def test_a_channel_that_is_added_later_needs_no_migrate(settings):
+    settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"default": URL}}
+
+    tasks.check_alerts()
+    tasks.check_alerts()
+
+    assert AlertRule.objects.count() == 5
+
+
+@pytest.mark.parametrize("kinds", [["new_group", "regression", "run_stopped"], ["new_group"]])
+def test_upgrade_gives_episodes_only_to_the_default_rules_and_can_be_undone(kinds):
+    for kind in kinds:
+        AlertRule.objects.create(kind=kind, channel="default")
+    AlertRule.objects.create(kind="run_stopped", channel="pager", source="billing")
+    added = AlertRule.objects.filter(pk__gt=AlertRule.objects.latest("pk").pk).order_by("kind")
+    holds = import_module("deadletters.migrations.0038_convert_letters")
+    episodes = import_module("deadletters.migrations.0040_episodes")
+
+    holds.add_hold_rules(apps, connection.schema_editor())
+    episodes.add_episode_rules(apps, connection.schema_editor())
+    expected = [("episode", "default", ""), ("needs_person", "pager", "billing")]
+    assert list(added.values_list("kind", "channel", "source")) == expected
+
+    episodes.restore_hold_rules(apps, connection.schema_editor())
+    holds.delete_hold_rules(apps, connection.schema_editor())
+    assert not added.exists()
 
 
 def test_deleted_rules_do_not_return(migrate):

@@ -1,11 +1,9 @@
 """Letters that are held without anyone's decision are brought to a person's attention."""
 
 from datetime import timedelta
-from importlib import import_module
 
 import pytest
-from django.apps import apps
-from django.db import connection
+from django.db.models.functions import Now
 from django.urls import reverse
 from django.utils import timezone
 
@@ -25,7 +23,9 @@ TOMORROW = timezone.now() + timedelta(days=1)
 
 @pytest.fixture(autouse=True)
 def rule():
-    return AlertRule.objects.create(kind=AlertKind.LETTERS_HELD, channel="chat")
+    return AlertRule.objects.create(
+        kind=AlertKind.NEEDS_PERSON, channel="chat", created_at=timezone.now() - timedelta(days=1)
+    )
 
 
 def hold(reason=Decision.REFUSED):
@@ -42,8 +42,8 @@ def check():
     return bodies
 
 
-@pytest.mark.parametrize("reason", sorted(set(HOLD_REASONS) - {Decision.RESTORED}))
-def test_group_alerts_once_until_its_holds_have_ended(reason):
+@pytest.mark.parametrize("reason", HOLD_REASONS)
+def test_group_alerts_once_in_each_episode(reason):
     first = hold(reason)
     (body,) = check()
     assert f"{reason.reason} {reason.way_out}" in body
@@ -59,9 +59,8 @@ def test_group_alerts_once_until_its_holds_have_ended(reason):
 @pytest.mark.parametrize(
     ("model", "values"),
     [
-        (DeadLetter, {"hold_reason": "restored"}),
         (DeadLetter, {"operator_disposition": Disposition.HOLD_INDEFINITELY}),
-        (DeadLetter, {"last_event": None}),
+        (AlertRule, {"created_at": Now() - timedelta(minutes=1)}),
         (DeadLetter, {"muted_until": TOMORROW}),
         (FailureGroup, {"muted_until": TOMORROW}),
         (AlertRule, {"source": "billing"}),
@@ -93,11 +92,3 @@ def test_group_that_also_has_open_letters_offers_to_recover_the_held_ones(client
     review = client.post(reverse("deadletters:run_create"), data, follow=True)
 
     assert select(review, "[name=include_held][checked]")
-
-
-def test_upgrade_adds_a_rule_beside_each_rule_for_stopped_runs():
-    AlertRule.objects.update(kind=AlertKind.RUN_STOPPED, source="billing")
-
-    import_module("deadletters.migrations.0038_convert_letters").add_hold_rules(apps, connection.schema_editor())
-
-    assert AlertRule.objects.values_list("channel", "source").get(kind=AlertKind.LETTERS_HELD) == ("chat", "billing")

@@ -1,0 +1,70 @@
+"""A channel that is down delays no recovery, and gets its notifications in order when it returns."""
+
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from django.db.models.functions import Now
+
+from deadletters.alerts import channels
+from deadletters.letters.services import recover
+from queues.db import execute
+from queues.models import OutboxMessage
+from tests.support.budgets import AMPLE_SECONDS
+from tests.support.connectors import configure_memory_connector
+from tests.support.draining import drain
+from tests.support.notifications import receive_webhooks
+from tests.support.threads import drain_threaded
+from tests.support.workers import TIMEOUT, eventually
+
+
+def use_channel(settings, url):
+    settings.DEADLETTERS = {"BASE_URL": "https://shop.example", "ALERT_CHANNELS": {"chat": url}}
+
+
+def notify(title, **fields):
+    channels.enqueue("chat", channels.Notification(title=title, body="Text", **fields))
+
+
+def retry_now():
+    OutboxMessage.objects.update(scheduled_for=Now())
+    execute("UPDATE wh_streams SET due_at = now()")
+    drain("wh_outbox")
+
+
+@pytest.mark.django_db
+def test_notifications_outlast_a_night_and_keep_their_order(settings):
+    with receive_webhooks() as (url, received):
+        use_channel(settings, f"{url}/broken")
+        notify("Start")
+        drain("wh_outbox")
+        assert channels.select_failing().update(attempts=12 * 24)  # Twelve hours at the shortest backoff.
+        retry_now()
+
+        use_channel(settings, url)
+        notify("End", is_success=True)
+        drain("wh_outbox")
+        retry_now()
+
+    assert [(webhook["title"], webhook["type"]) for webhook in received] == [("Start", "failure"), ("End", "success")]
+
+
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True)
+def test_channel_that_hangs_delays_no_recovery(settings, operator, monkeypatch):
+    monkeypatch.setattr(channels, "TIMEOUT_SECONDS", AMPLE_SECONDS)
+    with ThreadPoolExecutor() as pool, socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(TIMEOUT)
+        use_channel(settings, f"json://127.0.0.1:{server.getsockname()[1]}?rto={AMPLE_SECONDS}")
+        connector = configure_memory_connector(settings)
+        for number in range(20):
+            notify(f"Alert {number}")
+        draining = pool.submit(drain_threaded)
+
+        with server.accept()[0]:
+            recover(dead_letter_id=connector.add().pk, user=operator)
+            eventually(lambda: connector.redelivered, "the same drainer has sent the recovery")
+            assert not channels.select_failing().exists()
+    draining.result()
+
+    assert channels.select_failing().count() == 1
