@@ -7,14 +7,13 @@ from dataclasses import asdict, dataclass
 from inspect import signature
 from typing import Any, ClassVar
 
-from django.db.models import QuerySet
+from django.db import transaction
+from django.db.models.functions import Now
 
 from deadletters.audit import log
 from deadletters.conf import conf
-from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.models.alerts import ALERT_MESSAGE_TYPE, AlertRule
 from queues import publish
-from queues.core.messages import stream_uuid
-from queues.models import OutboxMessage
 from queues.transports.base import OutgoingMessage
 
 DESTINATION_PREFIX = "alert:"
@@ -105,12 +104,6 @@ def enqueue(channel: str, notification: Notification) -> None:
     publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=name, stream=name, max_attempts=MAX_ATTEMPTS)
 
 
-def select_failing() -> QuerySet[OutboxMessage]:
-    """Return the queued notifications that their channels have not accepted."""
-    stream_ids = [stream_uuid(DESTINATION_PREFIX + channel) for channel in conf().alert_channels]
-    return OutboxMessage.objects.filter(stream_id__in=stream_ids, processed_at=None, error__isnull=False)
-
-
 def send(channel: str, notification: Notification) -> None:
     """Send a notification now, waiting at most TIMEOUT_SECONDS. Older versions of Apprise limit each socket call.
 
@@ -136,6 +129,9 @@ def send(channel: str, notification: Notification) -> None:
     )
     if not result:
         raise AlertNotSent(f"The channel {channel!r} did not accept the notification. The log has the details.")
+    with transaction.atomic():  # A lock timeout here would send the notification again.
+        rules = AlertRule.objects.filter(channel=channel).select_for_update(skip_locked=True, no_key=True)
+        AlertRule.objects.filter(pk__in=[rule.pk for rule in rules]).update(channel_worked_at=Now())
     if not log.has_recorded(DELIVERED):
         log.record(actor=ACTOR, action=DELIVERED, after={"channel": channel})
 

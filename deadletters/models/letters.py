@@ -123,6 +123,7 @@ class DeadLetter(models.Model):
             tokens have this time for the messages of recoveries.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
+        repeat_count: How often automation has sent the letter although it may have run. See `sql/repeats.sql`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -171,6 +172,7 @@ class DeadLetter(models.Model):
     original_id = models.UUIDField(null=True)
     edited_version = models.IntegerField(null=True)
     recoveries_total = models.IntegerField(db_default=0)
+    repeat_count = models.IntegerField(db_default=0, editable=False)
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
@@ -337,7 +339,7 @@ class DeadLetter(models.Model):
                 fields=["original_id"],
                 condition=Q(original_id__isnull=False),
             ),
-            # For alerts and the overview. Operators' and groups' holds do not slow down their scans.
+            # For the system's holds. Operators' and groups' holds do not slow down its scans.
             models.Index(
                 name="wh_dead_letters_system_holds",
                 fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],

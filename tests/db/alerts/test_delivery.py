@@ -38,7 +38,7 @@ def test_notifications_outlast_a_night_and_keep_their_order(settings):
         use_channel(settings, f"{url}/broken")
         notify("Start")
         drain("wh_outbox")
-        assert channels.select_failing().update(attempts=12 * 24)  # Twelve hours at the shortest backoff.
+        assert OutboxMessage.objects.exclude(error=None).update(attempts=12 * 24)  # Twelve hours at the shortest backoff.
         retry_now()
 
         use_channel(settings, url)
@@ -64,7 +64,7 @@ def test_channel_that_hangs_delays_no_recovery(settings, operator, monkeypatch):
         with server.accept()[0]:
             recover(dead_letter_id=connector.add().pk, user=operator)
             eventually(lambda: connector.redelivered, "the same drainer has sent the recovery")
-            assert not channels.select_failing().exists()
+            assert not OutboxMessage.objects.exclude(error=None).exists()
     draining.result()
 
-    assert channels.select_failing().count() == 1
+    assert OutboxMessage.objects.exclude(error=None).count() == 1
