@@ -38,8 +38,10 @@ KINDS = (AlertKind.EPISODE, AlertKind.NEEDS_PERSON)
 KEY_PREFIX = "episode:"
 CHECK_SECONDS = 20
 """After this time, a rule leaves its remaining groups to the next check."""
-PAUSE_PER_10_000_LETTERS = timedelta(seconds=30)
-"""Large episodes are read less often."""
+LARGE_EPISODE = 10_000
+LARGE_PAUSE = timedelta(seconds=30)
+"""For each LARGE_EPISODE letters, an episode is left alone for this long, even if it changes."""
+IDLE_PAUSE = timedelta(minutes=15)
 SAMPLE_SIZE = 50
 
 
@@ -48,7 +50,8 @@ def check_episodes(rule: AlertRule, now: datetime) -> list[Finding]:
     deadline = time.monotonic() + CHECK_SECONDS
     _follow_merges(rule, now)
     stored = rule.alerts.filter(key=_build_key(OuterRef("pk")))
-    is_current = Q(due_at__gt=now) | Q(due_at=None, group_changed_at=OuterRef("changed_at"))
+    is_unchanged = Q(group_changed_at=OuterRef("changed_at"))
+    is_current = Q(is_unchanged, due_at=None) | Q(is_unchanged | Q(letters__gte=LARGE_EPISODE), due_at__gt=now)
     groups = list(
         get_settled_groups()
         .filter(~Exists(stored.filter(is_current)), changed_at__gte=rule.created_at)
@@ -131,7 +134,8 @@ class GroupCheck:
         for episode in self.read_episodes():
             if episode.ends_at > self.now:
                 findings += self.announce_progress(episode)
-                alert.due_at = self.now + (alert.letters or episode.letters) // 10_000 * PAUSE_PER_10_000_LETTERS
+                alert.letters = max(alert.letters or 0, episode.letters)
+                alert.due_at = self.get_due_time(episode)
                 break
             findings += self.announce_end(episode)
             alert.read_until = episode.active_at
@@ -139,6 +143,15 @@ class GroupCheck:
         alert.last_seen_at, alert.group_changed_at = self.now, self.group.changed_at
         alert.save()
         return findings
+
+    def get_due_time(self, episode: Episode) -> datetime:
+        """A mute can end, and a letter can come to need a person, without any change to the group's counts."""
+        alert = self.alert
+        if alert.letters and alert.letters >= LARGE_EPISODE:
+            return self.now + alert.letters // LARGE_EPISODE * LARGE_PAUSE
+        if alert.failed_at and (alert.needed_person_at or not episode.unfinished):
+            return min(episode.ends_at, self.now + IDLE_PAUSE)
+        return self.now
 
     def read_episodes(self) -> Iterator[Episode]:
         rule, alert = self.rule, self.alert
@@ -181,7 +194,6 @@ class GroupCheck:
             alert.announced_at = self.now
         if alert.started_at:
             alert.failed_at = max(filter(None, [alert.failed_at, episode.failed_at]), default=None)
-            alert.letters = max(alert.letters or 0, episode.letters)
 
     def announce_end(self, episode: Episode) -> Iterator[Finding]:
         """Announce the end with its counts. If the start was missed, this is the episode's only notification."""

@@ -66,7 +66,7 @@ class Alert(models.Model):
     Attributes:
         read_until: The last failure or recovery attempt of the episodes that have ended.
         group_changed_at: The group's `changed_at` when it was last read, which was at `last_seen_at`.
-        due_at: While an episode is open, when to read it again.
+        due_at: While an episode is open, when to read it again although the group has not changed.
         announced_at: When the start of an episode was last announced.
         started_at: The start of the open episode, once anything about it has been announced.
         failed_at: Its last failure, once its start has been announced.

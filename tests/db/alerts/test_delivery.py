@@ -38,7 +38,7 @@ def test_notifications_outlast_a_night_and_keep_their_order(settings):
         use_channel(settings, f"{url}/broken")
         notify("Start")
         drain("wh_outbox")
-        assert OutboxMessage.objects.exclude(error=None).update(attempts=12 * 24)  # Twelve hours at the shortest backoff.
+        assert OutboxMessage.objects.exclude(error=None).update(attempts=12 * 24)  # At least twelve hours.
         retry_now()
 
         use_channel(settings, url)

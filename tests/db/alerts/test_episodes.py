@@ -33,7 +33,7 @@ from deadletters.models import (
 from queues import handles, send
 from queues.db import execute, fetch_all
 from tests.support.connectors import configure_memory_connector
-from tests.support.factories import create_letter, create_run
+from tests.support.factories import create_run
 from tests.support.runs import OrderHandler, dead_letter_messages, drain_inbox
 from tests.support.waiting import create_waiting_policy, run_schedule
 
@@ -318,9 +318,12 @@ def test_group_that_is_too_slow_to_read_is_announced_from_fewer_letters(monkeypa
 
 
 def create_groups(count):
-    for _ in range(count):
-        create_letter(dead_lettered_at=timezone.now(), error_fingerprint=uuid4().hex[:16], error_fingerprint_version=9)
-    update_groups()
+    values = {"source_table": "wh_inbox", "message_type": "shop.Pay", "generation": "b1", "cause": "terminal"}
+    values |= {"envelope": {}, "failure_reason": 99, "attempts_when_dlq": 1, "error_fingerprint_version": 9}
+    DeadLetter.objects.bulk_create(
+        DeadLetter(pk=uuid4(), source_id=uuid4(), error_fingerprint=f"{n:016x}", **values) for n in range(count)
+    )
+    execute("SELECT deadletters_roll_up_groups(%s, 1)", [count])
     FailureGroup.objects.update(title="ValueError")
 
 

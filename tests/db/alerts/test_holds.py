@@ -51,6 +51,7 @@ def test_group_alerts_once_in_each_episode(reason):
     assert check() == []
 
     apply_event([first, second], Event.GIVE_UP)
+    rollup.roll_up()
     assert check() == []
     hold(reason)
     assert len(check()) == 1
