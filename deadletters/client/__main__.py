@@ -10,6 +10,7 @@ from celery import Celery
 from celery.app.utils import find_app
 
 from deadletters.client import check
+from deadletters.client.logs import mask_credentials
 from deadletters.client.replay import command as replay
 from deadletters.common.exceptions import QueuesError
 from deadletters.common.text import escape_controls
@@ -39,8 +40,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         app.loader.import_default_modules()
     except Exception as error:  # Importing the application can raise anything.
         if not (isinstance(error, ModuleNotFoundError) and options.app.startswith(str(error.name))):
-            traceback.print_exc()
-        parser.exit(2, f"The app cannot be loaded: {error}. Set --app to {_APP_HELP}.\n")
+            sys.stderr.write(mask_credentials(traceback.format_exc()))
+        parser.exit(2, f"The app cannot be loaded: {mask_credentials(str(error))}. Set --app to {_APP_HELP}.\n")
     try:
         return int(COMMANDS[options.command].handle(app, options))
     except QueuesError as error:

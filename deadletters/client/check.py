@@ -10,16 +10,22 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any
+from urllib.parse import urlsplit
 from uuid import uuid4
 
 from celery import Celery
 from celery.app.routes import Router
 from kombu.entity import Queue
+from kombu.serialization import prepare_accept_content
 
 from deadletters.client import check_task
 from deadletters.client.connecting import open_connection
-from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker
+from deadletters.client.logs import mask_credentials
+from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker, get_broker_addresses
+from deadletters.client.messaging.messages import SERIALIZER_CHECK
+from deadletters.client.messaging.routes import list_routes
 from deadletters.client.sending.api import TokenRefused
+from deadletters.client.sending.recoveries import PICKLE_ADVICE, can_run_code
 from deadletters.client.sending.remote import BROKER_TIMEOUT_SECONDS, RemoteDashboard
 from deadletters.client.sending.reporter import DashboardBusy, DashboardError
 from deadletters.client.storage.spool import Spool
@@ -41,6 +47,23 @@ NO_LETTER = (
     "No failure has reached the dashboard after {seconds} seconds. Either the workers of the queue “{queue}” are busy, "
     "have stopped or use another broker, or a worker that is not connected took the task. Look for {task_id} in their "
     "logs, or try another --queue or a longer --timeout."
+)
+MALFORMED_URL = (
+    "{setting} seems to be malformed, so the error is not shown: it may quote a password. Write the URL as "
+    "scheme://user:password@host:port/path, and percent-encode any of / ? # @ ; [ ] in the password."
+)
+NO_PUBLISHER = (
+    "Recoveries would wait, because no running worker consumes the queue “{queue}”, whose workers publish them. Add "
+    "it to the -Q option of a worker."
+)
+OTHER_BROKER = (
+    "{worker} uses the broker {theirs}, but this app uses {ours}, and so refuses to recover that worker's tasks. "
+    "Correct broker_url, or add the first address to broker_aliases. If it is in fact another broker, an alias "
+    "sends its tasks to the wrong workers."
+)
+UNCONSUMED = (
+    "Tasks are routed to queues that no connected worker consumes: {queues}. Their failures are not captured, and "
+    "their recoveries wait. Check task_routes and the -Q option of the workers."
 )
 
 
@@ -70,12 +93,15 @@ class Check:
 
     def __init__(self, app: Celery, options: Namespace) -> None:
         self.app, self.options, self.task_id, self.has_failed = app, options, str(uuid4()), False
+        self.malformed_setting = ""
+        self.needs_pickle = False
 
     def run(self) -> None:
         with self.step("settings"):
+            self.malformed_setting = find_malformed_setting(self.app)
             if not (connection := open_connection(self.app)):
                 raise CheckFailed(NOT_CONNECTED)
-            capture, self.dashboard = connection
+            self.capture, self.dashboard = connection
         if self.has_failed:
             return
         api = self.dashboard.api if isinstance(self.dashboard, RemoteDashboard) else None
@@ -85,16 +111,72 @@ class Check:
                 self.write("ok", "url", f"The dashboard answers at {api.url}.")
             self.write("ok", "token" if api else "database", f"Failures belong to the source {source}.")
         with self.step("spool"):
-            check_spool(capture.spool)
-            self.write("ok", "spool", f"{capture.spool.directory.parent} can be written.")
+            check_spool(self.capture.spool)
+            self.write("ok", "spool", f"{self.capture.spool.directory.parent} can be written.")
         with self.step("broker"), self.connect_to_broker():
-            self.write("ok", "broker", f"{describe_broker(self.app)} answers.")
+            self.write(
+                "ok", "broker", "It answers." if self.malformed_setting else f"{describe_broker(self.app)} answers."
+            )
+        with self.step("content"):
+            self.check_serializers()
         if not self.has_failed:
             with self.step("worker"):
                 queue = self.find_queue()
         if not self.has_failed:
+            with self.step("recovery"):
+                self.check_recovery()
+        if not self.has_failed:
             with self.step("task"):
                 self.send_task(queue)
+
+    def check_serializers(self) -> None:
+        """Check the serializers of the app's own tasks, about which the test task proves nothing."""
+        conf = self.app.conf
+        tasks = [task for name, task in self.app.tasks.items() if not self.capture.is_excluded(name)]
+        used = prepare_accept_content({task.serializer or conf.task_serializer for task in tasks})
+        accepted = prepare_accept_content(conf.accept_content) or set()
+        if unreadable := ", ".join(sorted(used - accepted)):
+            raise CheckFailed(
+                f"Tasks are sent as {unreadable}, which workers refuse to read. Change task_serializer or the task's "
+                "serializer, or extend accept_content. With pickle there, anyone who can write to the broker can run "
+                "any code."
+            )
+        self.needs_pickle = any(map(can_run_code, used))
+        refused = ", ".join(sorted(filter(can_run_code, accepted)))
+        if not refused or self.capture.options.allow_pickle or not isinstance(self.dashboard, RemoteDashboard):
+            self.write("ok", "content", f"Tasks can be recovered as {', '.join(sorted(accepted))}.")
+        elif self.needs_pickle:
+            raise CheckFailed(f"Workers refuse to recover the tasks that are sent as {refused}. {PICKLE_ADVICE}")
+        else:
+            text = f"accept_content allows {refused}, but workers refuse to recover such tasks. {PICKLE_ADVICE}"
+            self.write("warning", "content", text)
+
+    def check_recovery(self) -> None:
+        """Check all connected workers, and not only those that may run the test task."""
+        is_remote = isinstance(self.dashboard, RemoteDashboard)
+        state = self.wait_for("workers" if is_remote else "has_outbox_worker")
+        if not is_remote and not state["has_outbox_worker"]:
+            raise CheckFailed(NO_PUBLISHER.format(queue=state["outbox_queue"]))
+        workers = state["workers"]
+        if self.needs_pickle and (names := [each["name"] for each in workers if SERIALIZER_CHECK in each["checks"]]):
+            raise CheckFailed(f"{names[0]} runs without allow_pickle, and refuses recoveries. Restart it.")
+
+        addresses = [*get_broker_addresses(self.app), *self.capture.options.broker_aliases]
+        # An older dashboard does not list the brokers.
+        if others := [each for each in workers if each.get("brokers") and each["brokers"][0] not in addresses]:
+            ours = "another" if self.malformed_setting else addresses[0]
+            text = OTHER_BROKER.format(worker=others[0]["name"], theirs=others[0]["brokers"][0], ours=ours)
+            if not is_remote:  # Over HTTP, that worker can still publish its own recoveries.
+                raise CheckFailed(text)
+            self.write("warning", "recovery", text)
+
+        routed = {
+            queue
+            for name, queue in list_routes(self.app).items()
+            if not self.capture.is_excluded(name) and not getattr(self.app.tasks[name], "is_queues_task", False)
+        }
+        if unconsumed := routed.difference(*(worker["destinations"] for worker in workers)):
+            self.write("warning", "recovery", UNCONSUMED.format(queues=", ".join(sorted(unconsumed))))
 
     def find_queue(self) -> str:
         """Return a queue whose connected workers all have the task. An older client would discard it."""
@@ -155,6 +237,8 @@ class Check:
             open_channel(connection)
             yield connection
         except Exception as error:  # Each transport has its own exceptions.
+            if self.malformed_setting:
+                raise
             raise CheckFailed(f"{describe_broker(self.app)} cannot be used ({error}). Check broker_url.") from error
         finally:
             disconnect(connection)
@@ -165,14 +249,38 @@ class Check:
             yield
         except Exception as error:  # The app's settings can raise anything.
             self.has_failed = True
-            text = str(error) if isinstance(error, CheckFailed | DashboardError) else repr(error)
+            if isinstance(error, CheckFailed | DashboardError):
+                text = str(error)
+            elif self.malformed_setting:
+                text = f"{type(error).__name__}. {MALFORMED_URL.format(setting=self.malformed_setting)}"
+            else:
+                text = repr(error)
             self.write("failed", "token" if isinstance(error, TokenRefused) else name, text)
 
     def write(self, status: str, name: str, text: str) -> None:
+        text = mask_credentials(text)
         data = {"check": name, "status": status, "text": text}
         line = f"{status:<8}{name:<10}{escape_controls(' '.join(text.split()))}"
         sys.stdout.write(f"{json.dumps(data) if self.options.json else line}\n")
         sys.stdout.flush()
+
+
+def find_malformed_setting(app: Celery) -> str:
+    """Name a setting whose password could be taken for a host, a port or a path, or return "".
+
+    This alone fails no check, because some transports parse their URLs themselves.
+    """
+    for setting in ("broker_url", "broker_read_url", "broker_write_url", "result_backend"):
+        value = getattr(app.conf, setting)
+        for url in value if isinstance(value, list | tuple) else str(value).split(";"):
+            try:
+                parts = urlsplit(url)
+                _ = parts.port
+            except ValueError:
+                return setting
+            if url.count("@") > parts.netloc.count("@") or ("=" in url and "://" not in url):
+                return setting
+    return ""
 
 
 def check_spool(spool: Spool) -> None:

@@ -1,6 +1,5 @@
 """Turn on capture for the workers of a Celery app."""
 
-import logging
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -8,16 +7,17 @@ from typing import Any
 
 from celery import Celery, signals
 
+from deadletters.client.logs import log
 from deadletters.client.sending.reporter import Dashboard
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.directories import SpoolLocation
-
-log = logging.getLogger("deadletters.client")
 
 Connection = tuple[Capture, Dashboard]
 
 _OPENER = "deadletters_opener"
 """The attribute of a connected app that holds the function which returns its `Connection`."""
+_PROBLEM = "deadletters_problem"
+"""The attribute of a worker that says why it captures nothing."""
 _default_openers: list[Callable[[Celery], Connection | None]] = []
 
 
@@ -57,7 +57,6 @@ def connect(
     def open_remote(app: Celery) -> Connection | None:
         values = {name: str(value or os.getenv(f"DEADLETTERS_{name}", "")).strip() for name, value in arguments.items()}
         if not values["URL"] and not values["TOKEN"]:
-            signals.worker_ready.connect(_warn_about_missing_settings)  # Logging has not been set up yet.
             return None
         from deadletters.client.sending import api, remote
 
@@ -68,6 +67,7 @@ def connect(
 
     setattr(app, _OPENER, open_remote)
     signals.worker_init.connect(_on_worker_init)
+    signals.worker_ready.connect(_warn_unless_capturing)
 
 
 def connect_by_default(opener: Callable[[Celery], Connection | None]) -> None:
@@ -83,11 +83,20 @@ def open_connection(app: Celery) -> Connection | None:
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:
-    if connection := open_connection(sender.app):
-        from deadletters.client.hooks import worker  # Importing it connects signal receivers.
+    try:
+        if connection := open_connection(sender.app):
+            from deadletters.client.hooks import worker  # Importing it connects signal receivers.
 
-        worker.install(sender, *connection)
+            worker.install(sender, *connection)
+        elif hasattr(sender.app, _OPENER):
+            setattr(sender, _PROBLEM, "DEADLETTERS_URL and DEADLETTERS_TOKEN are not set")
+    except Exception as error:  # Celery would start the worker all the same.
+        setattr(sender, _PROBLEM, f"the set-up has failed ({type(error).__name__}: {error})")
+        signals.worker_ready.connect(_warn_unless_capturing)
 
 
-def _warn_about_missing_settings(**_: Any) -> None:
-    log.warning("Failed tasks are not captured, because DEADLETTERS_URL and DEADLETTERS_TOKEN are not set.")
+def _warn_unless_capturing(sender: Any, **_: Any) -> None:
+    """Wait for `worker_ready`, because the worker has no log file during `worker_init`."""
+    if not hasattr(sender, "capture"):
+        default = "connect() was not called for this app before its worker started"
+        log.warning("Failed tasks are not captured, because %s.", getattr(sender.controller, _PROBLEM, default))

@@ -33,6 +33,7 @@ from kombu.exceptions import EncodeError, OperationalError
 from deadletters.client.error_classes import list_error_classes
 from deadletters.client.hooks.caught import CaughtErrors, current_errors
 from deadletters.client.hooks.chords import avoid_second_count
+from deadletters.client.logs import log_hook_errors
 from deadletters.client.messaging.messages import (
     BY_NAME_HEADER,
     PARAMETERS_HEADER,
@@ -257,6 +258,7 @@ def _get_attempt(task: Task, task_id: str) -> Attempt | None:
     return attempt if attempt and attempt.task_id == task_id and not task.request.is_eager else None
 
 
+@log_hook_errors
 def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
     attempt = _get_attempt(task, task_id)
     if attempt and (errors := current_errors.get()):
@@ -266,6 +268,7 @@ def _prepare_task(task: Task, task_id: str, **_: Any) -> None:
         avoid_second_count(task)
 
 
+@log_hook_errors
 def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **_: Any) -> None:
     if attempt := _get_attempt(task, task_id):
         # Celery sends this signal from a `finally` clause of its trace function, so the exception is still current.
@@ -280,6 +283,7 @@ def _record_outcome(task: Task, task_id: str, state: str | None, retval: Any, **
             errors.first = errors.chosen = errors.warning = None  # Their frames keep the task's variables alive.
 
 
+@log_hook_errors
 def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_: Any) -> None:
     """Record an error before or after all other signals, such as invalid arguments. Celery may call it a success."""
     attempt = _get_attempt(sender, task_id)
@@ -287,6 +291,7 @@ def _record_internal_error(sender: Task, task_id: str, exception: Exception, **_
         attempt.outcome = Outcome.from_error(exception)
 
 
+@log_hook_errors
 def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     """Add the token to a retry, and to the tasks with which a recovered task replaces itself.
 
@@ -308,6 +313,7 @@ def _pass_on_token(sender: str, headers: dict[str, Any], body: Any, **_: Any) ->
                 headers[BY_NAME_HEADER] = "1"
 
 
+@log_hook_errors
 def _record_publish(sender: str, headers: dict[str, Any], body: Any, **_: Any) -> None:
     attempt = _current.get()
     if attempt and sender == attempt.task_name:

@@ -13,6 +13,7 @@ from typing import Any
 from celery import Task
 
 from deadletters.client.error_classes import list_error_classes
+from deadletters.client.logs import log_hook_errors
 from deadletters.common.exceptions import LoggedError, ReportedFailure
 from deadletters.common.failures.failure import Failure, attribution, get_active_contexts
 from deadletters.common.log_records import RecordFactory
@@ -144,6 +145,7 @@ def report_failure(error: BaseException | str | None = None) -> None:
         errors.add(None, _get_stack(), text=text)
 
 
+@log_hook_errors
 def _add_record(record: logging.LogRecord) -> None:
     if (errors := current_errors.get()) and errors.task is not None:
         errors.add_record(record)

@@ -4,7 +4,6 @@ This process has each message as it arrived, sees whether Celery acknowledges it
 It therefore writes every record. `attempts` tells it how each task ended.
 """
 
-import logging
 import os
 import signal
 import sys
@@ -17,7 +16,7 @@ from typing import Any, ClassVar
 
 from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
 from celery import Celery, Task, bootsteps, states
-from celery.concurrency import get_implementation, thread
+from celery.concurrency import get_implementation, prefork, thread
 from celery.concurrency.base import BasePool
 from celery.exceptions import NotRegistered, Reject, TaskError, Terminated, TimeLimitExceeded, WorkerLostError
 from celery.utils.imports import symbol_by_name
@@ -34,6 +33,8 @@ from deadletters.client.hooks.attempts import (
     TraceResult,
     take_outcome,
 )
+from deadletters.client.hooks.prefork import JobKeepingPool
+from deadletters.client.logs import log
 from deadletters.client.messaging.binding import ArgumentsMoved, SignatureChanged, bind_message, update_parameters
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import (
@@ -64,8 +65,6 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.common.failures.tracebacks import format_summary
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.introspect import qualified_name
-
-log = logging.getLogger("deadletters.client")
 
 CHORD_WARNING = LetterWarning(
     WarningCode.WORKFLOW,
@@ -118,7 +117,10 @@ def install(worker: WorkController, capture: Capture, dashboard: Dashboard) -> N
     consumer_cls = _extend(worker.consumer_cls, CapturingConsumer)
     # A process can run the workers of several apps.
     worker.consumer_cls = type(consumer_cls.__name__, (consumer_cls,), {"capture": capture, "dashboard": dashboard})
-    worker.pool_cls = _extend(get_implementation(worker.pool_cls), ObservingPool)
+    pool_cls = get_implementation(worker.pool_cls)
+    if not any(base is not BasePool and base.__module__.startswith("celery.") for base in pool_cls.__mro__):
+        capture.unknown_pool = qualified_name(pool_cls)
+    worker.pool_cls = _extend(pool_cls, ObservingPool)
 
 
 @cache
@@ -140,6 +142,13 @@ def _log_errors() -> Iterator[None]:
 
 class ObservingPool(BasePool):  # type: ignore[misc]
     """Runs each captured task inside an `ObservedTrace`, and gives its outcome to the request."""
+
+    Pool: type
+
+    def on_start(self) -> None:
+        if isinstance(self, prefork.TaskPool):
+            self.Pool = _extend(self.Pool, JobKeepingPool)
+        super().on_start()
 
     def apply_async(self, target: Callable[..., Any], args: Any = None, kwargs: Any = None, **options: Any) -> Any:
         request = getattr(options.get("callback"), "__self__", None)
@@ -173,6 +182,8 @@ class CapturingRequest(Request):  # type: ignore[misc]
     follows_delivery: bool
     """Whether the broker has delivered this task before, so that it may have a letter."""
     has_lost_process = False
+    has_lost_connection = False
+    """Whether the connection that delivered the message was lost before the message was acknowledged."""
     is_requeued = False
     time_limits: list[float | None]
     parameters = ""
@@ -426,7 +437,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
         outcome, capture = self.outcome, self.consumer.capture
         if outcome is None or self.is_recorded:
             return
-        if is_queued and self.is_interrupted:
+        # An AMQP broker has requeued such a message. Other brokers may still accept its acknowledgement.
+        is_requeued = self.has_lost_connection and describe_broker(self.app).startswith("amqp")
+        if self.is_interrupted and (is_queued or is_requeued):
             self.end_delivery(states.RETRY)
             return
         self.is_recorded = True
@@ -445,7 +458,7 @@ class CapturingRequest(Request):  # type: ignore[misc]
                 reason = SourceReason.TASK_IGNORED if outcome.state == states.IGNORED else SourceReason.TASK_REVOKED
                 outcome = Outcome(states.FAILURE, failure, reason, (UNKNOWN_OUTCOME_WARNING,))
             if outcome.failure:
-                warnings = [*outcome.warnings, *self.find_warnings(), *([STILL_QUEUED_WARNING] if is_queued else [])]
+                warnings = [*outcome.warnings, *self.find_warnings(is_queued=is_queued)]
                 capture.add_failure(
                     self.message,
                     self.mark_if_expected(outcome.failure, outcome),
@@ -517,11 +530,13 @@ class CapturingRequest(Request):  # type: ignore[misc]
             if canvas.get("errbacks"):
                 yield ERRBACK_WARNING
 
-    def find_warnings(self) -> Iterator[LetterWarning]:
+    def find_warnings(self, *, is_queued: bool) -> Iterator[LetterWarning]:
         yield from self.find_workflow_warnings()
         # Other tasks are acknowledged before they start, and do not wait in the worker for long.
         if is_redelivered(self.message) and (self.task.acks_late or self.eta):
             yield REDELIVERED_WARNING
+        if is_queued or self.has_lost_connection:
+            yield STILL_QUEUED_WARNING
 
     def find_sender_limits(self, reason: SourceReason) -> list[float | None]:
         """Return the hard and soft time limit that the sender chose for this message.
@@ -615,6 +630,12 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             self.reporter.start()
             self.reporter.wait_until_lost_tasks_are_sent()
         return super().create_task_handler(*args, **kwargs)
+
+    def on_connection_error_after_connected(self, exc: Exception) -> None:
+        for delivery in self.deliveries.active.copy().values() if self.reporter else ():
+            if (request := delivery.request()) and not request.message.acknowledged:
+                request.has_lost_connection = True
+        super().on_connection_error_after_connected(exc)
 
     def report_lost_tasks(self) -> None:
         self.deliveries.collect(self.capture.spool)

@@ -17,6 +17,8 @@ SIGNATURE_CHANGED = "signature_changed"
 """The code of the only refusal that a recovery by name or by position overrides."""
 MOVES_CHECK = "moved_arguments"
 """Among a worker's checks, says that it moves no argument unless a person has chosen that."""
+SERIALIZER_CHECK = "serializer"
+"""Among a worker's checks, says that it refuses to publish a pickle."""
 CELERY_FORMAT = "celery"
 """The `message_format` of a task."""
 JSON_TYPE, MSGPACK_TYPE = READABLE_TYPES = ("application/json", "application/x-msgpack")

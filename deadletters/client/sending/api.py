@@ -1,7 +1,6 @@
 """Make requests to a dashboard's API, and explain the errors."""
 
 import json
-import logging
 import random
 import re
 import ssl
@@ -15,10 +14,9 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
+from deadletters.client.logs import log
 from deadletters.client.sending.reporter import DashboardBusy, DashboardError
 from deadletters.common.text import excerpt
-
-log = logging.getLogger("deadletters.client")
 
 API_PATH = "/api/v1/"
 TIMEOUT_SECONDS = 20

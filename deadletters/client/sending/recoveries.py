@@ -24,6 +24,10 @@ from deadletters.common.tokens import TOKEN_HEADER
 
 BURST_SECONDS = 0.002
 """In a burst, the previous confirmation shows that the connection works, which halves the round trips."""
+PICKLE_ADVICE = (
+    "A pickle or a custom serializer can run any code. If you trust the dashboard and every holder of the source's "
+    "token, pass allow_pickle=True to connect()."
+)
 
 _DROPPED_HEADERS = ("CC", "BCC", "x-deduplication-header", "redelivered")
 _DROPPED_PROPERTIES = ("expiration", "DelaySeconds", "MessageDeduplicationId")
@@ -43,14 +47,16 @@ def check_broker(message: Redelivery, addresses: Sequence[str]) -> None:
         )
 
 
+def can_run_code(content_type: str) -> bool:
+    """Return True if decoding such a body could run code. An unknown serializer may be built on pickle."""
+    return content_type not in (*READABLE_TYPES, "application/x-yaml", "text/plain")
+
+
 def check_serializer(message: Redelivery) -> None:
-    """Raise Unpublishable if decoding the body could run code. An unknown serializer may be built on pickle."""
+    """Raise Unpublishable if decoding the body could run code."""
     content_type = message.properties.get("content_type")
-    if content_type and content_type not in (*READABLE_TYPES, "application/x-yaml", "text/plain"):
-        raise Unpublishable(
-            f"The task has the content type {content_type}, and a pickle or a custom serializer can run any code. If "
-            "you trust the dashboard and every holder of the source's token, pass allow_pickle=True to connect()."
-        )
+    if content_type and can_run_code(content_type):
+        raise Unpublishable(f"The task has the content type {content_type}. {PICKLE_ADVICE}")
 
 
 def get_route(message: Redelivery, app: Celery) -> Route:

@@ -1,6 +1,5 @@
 """The worker's side of the HTTP protocol. See `docs/reference/protocol.md`."""
 
-import logging
 import time
 from base64 import b64decode
 from collections.abc import Sequence
@@ -15,7 +14,9 @@ from uuid import UUID, uuid4
 from celery import Celery
 from kombu.entity import Queue
 
+from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import connect_for_recovery, describe_broker
+from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.sending import recoveries
 from deadletters.client.sending.api import API, RequestFailed, read_seconds
 from deadletters.client.sending.reporter import RETRY_SECONDS, DashboardBusy, DashboardError, Status
@@ -26,8 +27,6 @@ from deadletters.common.exceptions import NotReady, PublishUnconfirmed, QueuesEr
 from deadletters.common.publisher import Publisher
 from deadletters.common.redelivery import Redelivery
 from deadletters.common.text import excerpt
-
-log = logging.getLogger("deadletters.client")
 
 BROKER_TIMEOUT_SECONDS = 5
 MAX_UNAVAILABLE = 3
@@ -58,6 +57,8 @@ class RemoteDashboard:
     def send_heartbeat(self, status: Status) -> None:
         problems = [self.last_refusal if status["refused"] else "", self.broker_problem]
         status = {**status, "warnings": [*status["warnings"], *filter(None, problems)]}
+        if not self.capture.options.allow_pickle:
+            status["checks"] = [*status["checks"], SERIALIZER_CHECK]
         sent_at = datetime.now(UTC)
         response = self.api.post("heartbeats", status, "source")
         with suppress(KeyError, TypeError, ValueError):

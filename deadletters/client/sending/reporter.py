@@ -1,7 +1,6 @@
 """The thread that talks to the dashboard, so that tasks never wait for it."""
 
 import json
-import logging
 import threading
 import time
 from collections.abc import Sequence
@@ -13,6 +12,7 @@ from celery import Celery
 from kombu.entity import Queue
 
 from deadletters.client import check_task
+from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
@@ -22,8 +22,6 @@ from deadletters.client.storage.spool import Record, group_records
 
 if TYPE_CHECKING:
     from deadletters.client.storage.deliveries import Deliveries
-
-log = logging.getLogger("deadletters.client")
 
 POLL_SECONDS = 0.5
 IDLE_CHECK_SECONDS = 0.05
@@ -132,6 +130,14 @@ class Reporter(threading.Thread):
             time.sleep(0.05)
 
     def run(self) -> None:
+        try:
+            self.report_until_stopped()
+        except BaseException as error:
+            log.exception("Reporting has stopped. Failures wait in %s until the worker restarts.", self.spool.directory)
+            if not isinstance(error, Exception):  # In a green pool, Celery's signal handlers can raise here.
+                raise
+
+    def report_until_stopped(self) -> None:
         for warning in self.capture.find_warnings():  # The Sources page may be unreachable.
             log.warning(warning)
         is_last_pass = False
@@ -262,7 +268,8 @@ class Reporter(threading.Thread):
         problem = error if isinstance(error, DashboardError) else DashboardError(f"Reporting has failed: {error!r}")
         if not isinstance(problem, DashboardBusy) or time.monotonic() > self.last_success + MAX_BUSY_SECONDS:
             if str(problem) not in self.problems:
-                log.error("%s Failures wait in %s.", problem, self.spool.directory, exc_info=problem is not error)
+                summary = problem if problem is error else "Reporting has failed."  # The dashboard can mask the rest.
+                log.error("%s Failures wait in %s.", summary, self.spool.directory, exc_info=problem is not error)
             self.problems.pop(str(problem), None)  # The heartbeat reports the last one.
             self.problems = dict.fromkeys([*self.problems, str(problem)][-10:])
         with suppress(OSError):

@@ -1,6 +1,5 @@
 """Turn what a worker has observed into records in its spool."""
 
-import logging
 import re
 import threading
 import time
@@ -24,6 +23,7 @@ from kombu.message import Message
 
 from deadletters.client import check_task
 from deadletters.client.error_classes import is_error_class, name_classes
+from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import (
     ARGUMENT_HEADERS,
@@ -49,8 +49,6 @@ from deadletters.common.failures.warnings import WORKFLOW_SENT_WARNING, LetterWa
 from deadletters.common.introspect import class_name, qualified_name
 from deadletters.common.json_view import WORKER_LIMITS, build_view
 from deadletters.common.text import safe_str
-
-log = logging.getLogger("deadletters.client")
 
 UNKNOWN_QUEUE_WARNING = LetterWarning(
     WarningCode.ROUTE,
@@ -152,6 +150,7 @@ class Capture:
         self.build = build
         self.options = options
         self.tasks_with_own_strategy: set[str] = set()
+        self.unknown_pool = ""
         self.find_spools = find_spools
         self.counter = TaskCounter()
         self.uncertain_spools: list[Path] = []
@@ -320,6 +319,8 @@ class Capture:
             )
         for directory in self.uncertain_spools:
             yield UNCERTAIN_SPOOL_WARNING % (directory, self.spool.directory)
+        if self.unknown_pool:
+            yield f"The pool {self.unknown_pool} is not supported, so failures may not be captured."
         if names := ", ".join(sorted(self.tasks_with_own_strategy)):
             yield f"These tasks have their own Strategy, so their failures may not be captured: {names}."
 

@@ -6,7 +6,6 @@ runs for long. Both have one record ID, so they are one failure.
 
 import itertools
 import json
-import logging
 import os
 import threading
 import time
@@ -25,6 +24,7 @@ from celery.worker.request import Request
 from kombu.entity import Queue
 from kombu.message import Message
 
+from deadletters.client.logs import log
 from deadletters.client.messaging.brokers import describe_broker
 from deadletters.client.messaging.messages import ORIGINAL_PROPERTY
 from deadletters.client.storage import journal
@@ -42,8 +42,6 @@ from deadletters.common.failures.warnings import (
     LetterWarning,
     WarningCode,
 )
-
-log = logging.getLogger("deadletters.client")
 
 LONG_RUNNING_SECONDS = 3
 MAX_REPORT_ATTEMPTS = 3

@@ -3,7 +3,6 @@
 import errno
 import heapq
 import json
-import logging
 import math
 import os
 import re
@@ -18,9 +17,8 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+from deadletters.client.logs import log
 from deadletters.common.failures.reasons import FailureReason, SourceReason
-
-log = logging.getLogger("deadletters.client")
 
 Record = dict[str, Any]
 """A JSON object, as `docs/reference/protocol.md` describes it."""

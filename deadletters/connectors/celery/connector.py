@@ -34,6 +34,7 @@ from queues.conf import conf
 from queues.core.outcomes import Terminal
 from queues.db import use_unpooled_connection
 from queues.masking.text import mask_and_truncate
+from queues.models import ServiceInstance
 from queues.transports.kombu import borrow_publisher
 
 _OWN_TASKS = ("celery.", "deadletters.", "queues.")
@@ -137,8 +138,12 @@ class LocalDashboard:
             save_running(self.connector.name, tasks)
 
     def get_check(self, task_id: str) -> dict[str, Any]:
+        """Also return the `outbox_queue`, whose workers publish recoveries, and `has_outbox_worker`."""
+        queue = conf().get_celery_queue("outbox")
         with _use_database("The database cannot be used"):
-            return describe_check(self.connector.name, UUID(task_id))
+            workers = ServiceInstance.objects.live().filter(metadata__contains={"celery_queues": [queue]})
+            outbox = {"outbox_queue": queue, "has_outbox_worker": workers.exists()}
+            return describe_check(self.connector.name, UUID(task_id)) | outbox
 
     def recover(self, _status: Status, _queues: Sequence[Queue]) -> float:
         """Do nothing. The outbox publishes recoveries, which also wakes workers that are scaled to zero."""

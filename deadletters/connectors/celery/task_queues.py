@@ -43,7 +43,7 @@ def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
         url = str(letter.pk)  # A worker's settings may lack the dashboard's URLs.
         with suppress(NoReverseMatch, AttributeError):
             url = conf().base_url.rstrip("/") + letter.get_absolute_url()
-    fields = ("name", "destinations", "checks", "spool_id", "warnings")
+    fields = ("name", "destinations", "brokers", "checks", "spool_id", "warnings")
     return {"source": source, "workers": list(workers.values(*fields)[:MAX_WORKERS]), "letter_url": url}
 
 

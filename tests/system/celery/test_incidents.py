@@ -120,26 +120,6 @@ def test_a_crash_is_not_taken_for_an_earlier_revocation_or_an_earlier_success(de
     assert DeadLetter.objects.count() == 2
 
 
-@pytest.mark.parametrize("cancels", [False, True])
-def test_tasks_that_run_while_the_worker_loses_its_broker_keep_their_outcome(deploy, cancels):  # 7185
-    changes = {"CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS": cancels}
-    options = {"client_name": str(uuid4())}
-    project = Project(deploy, Setup("prefork"), CELERY_BROKER_TRANSPORT_OPTIONS=options, **changes)
-    succeeding, failing = project.send("wait_for_release"), project.send("wait_for_release", kwargs={"fails": True})
-    project.wait_for("started", project.send("wait_for_release_late"))
-    project.wait_for("acknowledged", succeeding)
-    project.wait_for("acknowledged", failing)
-
-    project.deployment.disconnect_clients(options["client_name"])
-    log = project.deployment.directory / "worker.log"
-    eventually(lambda: log.read_text().count("Connected to") == 2, "the worker reconnects")
-    project.release()
-
-    assert "CardDeclined" in project.wait_for_letter(failing).error_text
-    project.deployment.stop_worker()
-    assert DeadLetter.objects.count() == 1
-
-
 def test_shutdown_waits_for_the_database_and_the_worker_does_not(deploy):
     project = Project(deploy, Setup("prefork"))
     eventually(SourceWorker.objects.exclude(warnings=[]).exists, "the temporary spool is reported")

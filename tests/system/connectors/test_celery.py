@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from uuid import uuid4
 
 import pytest
@@ -24,10 +25,12 @@ from deadletters.connectors import ConnectorError
 from deadletters.connectors.celery import CeleryConnector
 from deadletters.connectors.importing.importer import run_import
 from deadletters.letters import services
-from deadletters.models import DeadLetter, Occurrence, RecoveryStatus
+from deadletters.models import DeadLetter, Occurrence, RecoveryStatus, SourceWorker
 from queues import circuits
+from queues.conf import conf as queues_conf
 from queues.core.outcomes import FailureReason
-from queues.models import OutboxMessage
+from queues.models import OutboxMessage, ServiceInstance
+from queues.store.workers import save_heartbeat
 from queues.wakeups import DRAIN_TASK
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.draining import drain
@@ -123,9 +126,16 @@ def worker(tmp_path, settings, connect):
 
 @pytest.mark.slow
 def test_the_check_command_sends_a_task_that_succeeds_when_it_is_recovered(worker, lea):
-    command = [sys.executable, "-m", "deadletters.client", "check", "-A", "deadletters.standalone", "--timeout", "180"]
+    command = [sys.executable, "-m", "deadletters.client", "check", "-A", "deadletters.standalone", "--timeout"]
+    run = partial(subprocess.run, env=worker.environment, cwd=ROOT, capture_output=True, text=True, check=False)
+    eventually(SourceWorker.objects.exists, "the worker is connected")
+    outbox_queue = queues_conf().get_celery_queue("outbox")
 
-    result = subprocess.run(command, env=worker.environment, cwd=ROOT, capture_output=True, text=True, check=False)
+    result = run([*command, "0"])
+    assert (result.returncode, f"“{outbox_queue}”" in result.stdout.splitlines()[-1]) == (1, True), result.stdout
+    save_heartbeat(uuid4(), {"celery_queues": [outbox_queue]})
+    ServiceInstance.objects.update(last_heartbeat_at=datetime.now(UTC) + timedelta(hours=1))
+    result = run([*command, "180"])
 
     assert result.returncode == 0, result.stdout + result.stderr
     letter = DeadLetter.objects.get()

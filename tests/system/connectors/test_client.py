@@ -19,6 +19,7 @@ from django.db.models import Sum
 from kombu import Queue
 
 from deadletters.client import connect
+from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.sending.api import API
 from deadletters.client.sending.remote import RemoteDashboard
 from deadletters.client.sending.reporter import DashboardBusy, DashboardError, Reporter
@@ -251,6 +252,15 @@ def test_records_of_uncertain_ownership_are_reported_until_they_are_moved(start,
     service.step()
     service.step()
     assert (line in SourceWorker.objects.get().warnings, list_identities()) == (False, [task_id])
+
+
+def test_the_death_of_the_reporter_is_logged(start, capfd):
+    service = start()
+    service.capture.find_warnings = None
+
+    service.reporter.run()
+
+    assert "TypeError" in capfd.readouterr().err
 
 
 def test_a_worker_whose_token_is_rejected_takes_over_nothing(start):
@@ -598,6 +608,7 @@ def test_pickle_is_published_only_with_the_option_that_the_refusal_names(start, 
 
     client.force_login(lea)
     assert service.consume() == []
+    assert SERIALIZER_CHECK in SourceWorker.objects.get().checks
     assert "allow_pickle=True" in client.get(letter.get_absolute_url()).text
 
     services.recover(user=lea, dead_letter_id=letter.pk)

@@ -1,5 +1,8 @@
 """The Celery app of the sample project, with the instrumentation of its set-up."""
 
+import os
+import signal
+import socket
 from typing import Any
 
 from celery import Celery, signals
@@ -38,6 +41,20 @@ if SETUP.instrumentation == "sentry":
         integrations=integrations,
         auto_enabling_integrations=False,  # They would import every library that is installed.
     )
+
+
+@signals.worker_ready.connect
+def allow_disconnection(sender: Any, **_: Any) -> None:
+    """Let a test break the worker's connection. The oldest kombu cannot name a connection for the broker to close."""
+
+    def disconnect(*_: Any) -> None:
+        connection = sender.connection
+        descriptors = [connection.connection.sock.fileno()] if SETUP.is_rabbitmq else connection.transport.cycle.fds
+        for descriptor in descriptors:
+            with socket.socket(fileno=os.dup(descriptor)) as copy:
+                copy.shutdown(socket.SHUT_RDWR)
+
+    signal.signal(signal.SIGUSR2, disconnect)
 
 
 def start_tracing(**_: Any) -> None:

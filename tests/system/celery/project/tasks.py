@@ -344,6 +344,12 @@ task(wait_for_release)
 task(wait_for_release, name="wait_for_release_late", acks_late=True)
 
 
+@task
+def fail_after_release():
+    wait_for_release()
+    raise ValueError("No fix helps.")
+
+
 @task(bind=True, acks_late=True, reject_on_worker_lost=True)
 def crash_until_fixed(self, *, kills_worker=True, retries=0):
     if not is_fixed():
