@@ -87,3 +87,21 @@ def test_letter_of_an_unacknowledged_task_warns_of_another_delivery(deploy, setu
     assert {WarningCode.IN_FLIGHT, WarningCode.MAY_HAVE_RUN}.intersection(
         each.code for each in letter.get_warning_details()
     )
+
+
+@pytest.mark.parametrize("setup", [OLDEST, Setup("prefork")], ids=str)
+def test_shutdown_before_the_broker_returns_keeps_the_outcomes(deploy, setup, settings, tmp_path_factory):
+    link = tmp_path_factory.mktemp("s") / "v"
+    link.symlink_to(settings.CELERY_BROKER_URL.removeprefix("redis+socket://"))
+    project = Project(deploy, setup, CELERY_BROKER_URL=f"redis+socket://{link}")
+    succeeding, failing = project.send("wait_for_release"), project.send("fail_after_release")
+    project.wait_for("acknowledged", succeeding)
+    project.wait_for("acknowledged", failing)
+
+    link.unlink()
+    project.deployment.signal_worker(signal.SIGUSR2)
+    eventually(lambda: "Cannot connect" in project.deployment.read_log("worker"), "the worker tries to reconnect")
+    project.release()
+    project.deployment.stop_worker()
+
+    assert "ValueError" in DeadLetter.objects.get().error_text

@@ -21,6 +21,10 @@ ACCEPTS_PICKLE = {"accept_content": ["json", "pickle"]}
 USES_PICKLE = {**ACCEPTS_PICKLE, "task_serializer": "pickle"}
 
 
+def charge():
+    pass
+
+
 @pytest.fixture
 def check(live_server, tmp_path, capsys, monkeypatch):
     """Return a function that returns the texts of the problems, by status and step."""
@@ -32,7 +36,7 @@ def check(live_server, tmp_path, capsys, monkeypatch):
         create_worker("billing", **fields)
         with Celery(set_as_current=False, fixups=[]) as app:
             app.conf.update({"broker_url": "memory://", **dict(settings)})
-            app.task(lambda: None, name="charge", shared=False, **dict(task))
+            app.task(charge, name="charge", shared=False, **dict(task))
             others = [name for name in app.tasks if name != "charge"]  # Those that this process shares with every app.
             connect(app, url=live_server.url, token=token, spool_dir=tmp_path, exclude=others, **options)
             command = Check(app, Namespace(json=True, timeout=0, queue=None))
