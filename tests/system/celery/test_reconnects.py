@@ -94,6 +94,8 @@ def test_shutdown_before_the_broker_returns_keeps_the_outcomes(deploy, setup, se
     link = tmp_path_factory.mktemp("s") / "v"
     link.symlink_to(settings.CELERY_BROKER_URL.removeprefix("redis+socket://"))
     project = Project(deploy, setup, CELERY_BROKER_URL=f"redis+socket://{link}")
+    late = project.send("wait_for_release_late", kwargs={"fails": True})
+    project.wait_for("started", late)
     succeeding, failing = project.send("wait_for_release"), project.send("fail_after_release")
     project.wait_for("acknowledged", succeeding)
     project.wait_for("acknowledged", failing)
@@ -104,4 +106,6 @@ def test_shutdown_before_the_broker_returns_keeps_the_outcomes(deploy, setup, se
     project.release()
     project.deployment.stop_worker()
 
-    assert "ValueError" in DeadLetter.objects.get().error_text
+    letters = DeadLetter.objects.all()
+    warnings = {str(letter.source_id): [each.code for each in letter.get_warning_details()] for letter in letters}
+    assert warnings == {failing: [], late: [WarningCode.IN_FLIGHT]}

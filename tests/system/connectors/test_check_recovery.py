@@ -64,7 +64,7 @@ def check(live_server, tmp_path, capsys, monkeypatch):
             "allow_pickle",
         ),
         ({"worker": {"brokers": ["redis://other:6379/0"]}}, "warning recovery", "broker_aliases"),
-        ({"task": {"queue": "unread"}}, "warning recovery", "unread"),
+        ({"settings": {"task_routes": {"charge": {"queue": "unread"}}}}, "warning recovery", "unread"),
     ],
 )
 def test_an_obstacle_to_recovery_is_reported_with_its_option(check, changes, first_problem, option):
