@@ -48,7 +48,7 @@ def test_upgrade_gives_episodes_only_to_the_default_rules_and_can_be_undone(kind
     AlertRule.objects.create(kind="run_stopped", channel="pager", source="billing")
     added = AlertRule.objects.filter(pk__gt=AlertRule.objects.latest("pk").pk).order_by("kind")
     holds = import_module("deadletters.migrations.0038_convert_letters")
-    episodes = import_module("deadletters.migrations.0040_episodes")
+    episodes = import_module("deadletters.migrations.0044_episodes")
 
     holds.add_hold_rules(apps, connection.schema_editor())
     episodes.add_episode_rules(apps, connection.schema_editor())

@@ -37,7 +37,7 @@ def _delete_alerts(apps: Any, schema_editor: Any, prefix: str) -> None:
 
 
 class Migration(migrations.Migration):
-    dependencies = [("deadletters", "0040_waits_index")]
+    dependencies = [("deadletters", "0043_revised_fingerprints")]
 
     operations = [
         migrations.AddField("failuregroup", "changed_at", models.DateTimeField(editable=False, null=True)),
