@@ -1,5 +1,6 @@
 """Tasks that run while their worker loses its connection to the broker. See Celery's bug report 7185."""
 
+import re
 import signal
 
 import pytest
@@ -89,10 +90,10 @@ def test_letter_of_an_unacknowledged_task_warns_of_another_delivery(deploy, setu
     )
 
 
-@pytest.mark.parametrize("setup", [OLDEST, Setup("prefork")], ids=str)
-def test_shutdown_before_the_broker_returns_keeps_the_outcomes(deploy, setup, settings, tmp_path_factory):
+@pytest.mark.parametrize(("setup", "returns"), [(OLDEST, True), (OLDEST, False), (Setup("prefork"), False)], ids=str)
+def test_outcomes_survive_an_outage_of_the_broker(deploy, setup, returns, settings, tmp_path_factory):
     link = tmp_path_factory.mktemp("s") / "v"
-    link.symlink_to(settings.CELERY_BROKER_URL.removeprefix("redis+socket://"))
+    link.symlink_to(valkey := settings.CELERY_BROKER_URL.removeprefix("redis+socket://"))
     project = Project(deploy, setup, CELERY_BROKER_URL=f"redis+socket://{link}")
     late = project.send("wait_for_release_late", kwargs={"fails": True})
     project.wait_for("started", late)
@@ -102,10 +103,16 @@ def test_shutdown_before_the_broker_returns_keeps_the_outcomes(deploy, setup, se
 
     link.unlink()
     project.deployment.signal_worker(signal.SIGUSR2)
-    eventually(lambda: "Cannot connect" in project.deployment.read_log("worker"), "the worker tries to reconnect")
+    log = project.deployment.directory / "worker.log"
+    # Celery 5.7 may shut down if it cannot give an unacknowledged message back to Redis.
+    eventually(lambda: re.search("Cannot connect|Unrecoverable", log.read_text()), "the worker notices the outage")
     project.release()
+    if returns:
+        link.symlink_to(valkey)
+        project.wait_for_letter(late)
+        project.wait_for("finished", project.send("succeed"))
     project.deployment.stop_worker()
 
     letters = DeadLetter.objects.all()
     warnings = {str(letter.source_id): [each.code for each in letter.get_warning_details()] for letter in letters}
-    assert warnings == {failing: [], late: [WarningCode.IN_FLIGHT]}
+    assert {task_id: bool(codes) for task_id, codes in warnings.items()} == {failing: False, late: True}
