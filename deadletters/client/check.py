@@ -49,17 +49,16 @@ NO_LETTER = (
     "logs, or try another --queue or a longer --timeout."
 )
 MALFORMED_URL = (
-    "{setting} seems to be malformed, so the error is not shown: it may quote a password. Write the URL as "
-    "scheme://user:password@host:port/path, and percent-encode any of / ? # @ ; [ ] in the password."
+    "{setting} seems to be malformed, so the error is not shown: it may quote a password. Check the URL's scheme, "
+    "host and port, and percent-encode any of / ? # @ ; [ ] in the password."
 )
 NO_PUBLISHER = (
-    "Recoveries would wait, because no running worker consumes the queue “{queue}”, whose workers publish them. Add "
-    "it to the -Q option of a worker."
+    "Recoveries are published by the workers of the queue “{queue}”, and none is running. Add that queue to the -Q "
+    "option of a worker. If its workers are scaled to zero, start one for this check."
 )
 OTHER_BROKER = (
     "{worker} uses the broker {theirs}, but this app uses {ours}, and so refuses to recover that worker's tasks. "
-    "Correct broker_url, or add the first address to broker_aliases. If it is in fact another broker, an alias "
-    "sends its tasks to the wrong workers."
+    "Correct broker_url, or add the worker's address to broker_aliases if both addresses lead to the same broker."
 )
 UNCONSUMED = (
     "Tasks are routed to queues that no connected worker consumes: {queues}. Their failures are not captured, and "
@@ -138,8 +137,8 @@ class Check:
         if unreadable := ", ".join(sorted(used - accepted)):
             raise CheckFailed(
                 f"Tasks are sent as {unreadable}, which workers refuse to read. Change task_serializer or the task's "
-                "serializer, or extend accept_content. With pickle there, anyone who can write to the broker can run "
-                "any code."
+                "serializer, or extend accept_content. If workers accept pickle, anyone who can write to the broker "
+                "can run any code."
             )
         self.needs_pickle = any(map(can_run_code, used))
         refused = ", ".join(sorted(filter(can_run_code, accepted)))
@@ -233,11 +232,14 @@ class Check:
     @contextmanager
     def connect_to_broker(self) -> Iterator[Any]:
         connection = connect_for_recovery(self.app, BROKER_TIMEOUT_SECONDS)
+        is_open = False
         try:
             open_channel(connection)
+            is_open = True
             yield connection
         except Exception as error:  # Each transport has its own exceptions.
-            if self.malformed_setting:
+            # Only sending a task can raise an error of the result backend.
+            if self.malformed_setting.startswith("broker_") or (self.malformed_setting and is_open):
                 raise
             raise CheckFailed(f"{describe_broker(self.app)} cannot be used ({error}). Check broker_url.") from error
         finally:

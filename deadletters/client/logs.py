@@ -53,6 +53,11 @@ def _get_repeats(_text: str) -> _Repeats:
     return _Repeats()
 
 
+def reset_repeats() -> None:
+    """Allow every text to be logged again."""
+    _get_repeats.cache_clear()
+
+
 class ClientLog(logging.LoggerAdapter[logging.Logger]):
     """Passes each line to the application's handlers, and to standard error unless one of them writes there."""
 
@@ -69,7 +74,7 @@ class ClientLog(logging.LoggerAdapter[logging.Logger]):
         if repeats.count == MAX_REPEATS:
             text += f" (Repeats are not logged for up to {REPEAT_SECONDS // 60} minutes.)"
         if repeats.count <= MAX_REPEATS:
-            Context().run(self.write, level, text)  # Outside the task's context, so that the error is not the task's.
+            Context().run(self.write, level, text)  # In a task's context, the line would count as its logged error.
 
     def write(self, level: int, text: str) -> None:
         logger = self.logger

@@ -17,5 +17,5 @@ class JobKeepingPool(AsynPool):  # type: ignore[misc]
         jobs = dict(self.jobs_by_id)
         try:
             super().flush()
-        finally:  # The other jobs are not acknowledged, so the broker delivers them again.
+        finally:  # A job that no process has accepted is not acknowledged, so the broker delivers it again.
             self.jobs_by_id.update({key: job for key, job in jobs.items() if job.accepted() and not job.ready()})

@@ -436,9 +436,9 @@ class CapturingRequest(Request):  # type: ignore[misc]
         outcome, capture = self.outcome, self.consumer.capture
         if outcome is None or self.is_recorded:
             return
-        # An AMQP broker has requeued such a message. Other brokers may still accept its acknowledgement.
-        is_requeued = self.has_lost_connection and describe_broker(self.app).startswith("amqp")
-        if self.is_interrupted and (is_queued or is_requeued):
+        # An AMQP broker requeues the messages of a lost connection. Others may still accept an acknowledgement.
+        is_back_in_queue = self.has_lost_connection and describe_broker(self.app).startswith("amqp")
+        if self.is_interrupted and (is_queued or is_back_in_queue):
             self.end_delivery(states.RETRY)
             return
         self.is_recorded = True

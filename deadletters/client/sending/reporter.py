@@ -12,7 +12,7 @@ from celery import Celery
 from kombu.entity import Queue
 
 from deadletters.client import check_task
-from deadletters.client.logs import log
+from deadletters.client.logs import log, reset_repeats
 from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
@@ -139,7 +139,8 @@ class Reporter(threading.Thread):
                 raise
 
     def report_until_stopped(self) -> None:
-        for warning in self.capture.find_warnings():  # The Sources page may be unreachable.
+        warnings = [*self.capture.find_warnings(), describe_silent_loggers(self.worker.app, self.capture)]
+        for warning in filter(None, warnings):  # The Sources page may be unreachable.
             log.warning(warning)
         is_last_pass = False
         while True:
@@ -272,7 +273,8 @@ class Reporter(threading.Thread):
         problem = error if isinstance(error, DashboardError) else DashboardError(f"Reporting has failed: {error!r}")
         if not isinstance(problem, DashboardBusy) or time.monotonic() > self.last_success + MAX_BUSY_SECONDS:
             if str(problem) not in self.problems:
-                summary = problem if problem is error else "Reporting has failed."  # The dashboard can mask the rest.
+                # An unexpected error may quote a task's arguments, which only the dashboard can mask.
+                summary = problem if problem is error else "Reporting has failed."
                 log.error("%s Failures wait in %s.", summary, self.spool.directory, exc_info=problem is not error)
             self.problems.pop(str(problem), None)  # The heartbeat reports the last one.
             self.problems = dict.fromkeys([*self.problems, str(problem)][-10:])
@@ -283,5 +285,6 @@ class Reporter(threading.Thread):
     def handle_success(self) -> None:
         self.last_success = time.monotonic()
         if self.problems:
+            reset_repeats()  # Each outage is logged only once, so its line must not count as a repeat.
             log.warning("Reporting to the dashboard works again.")
             self.problems, self.next_heartbeat = {}, 0

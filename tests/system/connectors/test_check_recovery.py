@@ -73,6 +73,12 @@ def test_an_obstacle_to_recovery_is_reported_with_its_option(check, changes, fir
     assert (problem, option in text) == (first_problem, True), text
 
 
+def test_an_unusual_result_backend_is_not_blamed_for_a_broker_that_is_down(check):
+    problems = check({"broker_url": "redis://127.0.0.1:1/0", "result_backend": "mongodb://a:27017,b:27017/results"})
+
+    assert "broker_url" in problems["failed broker"]
+
+
 def test_a_malformed_broker_url_shows_no_part_of_its_password(check):
     secret = f"x{token_hex()}"
     passwords = [f"{start}{character}{secret}" for start in (secret, "1") for character in "/?#["] + [f"{secret};a"]

@@ -19,6 +19,7 @@ from django.db.models import Sum
 from kombu import Queue
 
 from deadletters.client import connect
+from deadletters.client.logs import MAX_REPEATS
 from deadletters.client.messaging.messages import SERIALIZER_CHECK
 from deadletters.client.sending.api import API
 from deadletters.client.sending.remote import RemoteDashboard
@@ -261,6 +262,18 @@ def test_the_death_of_the_reporter_is_logged(start, capfd):
     service.reporter.run()
 
     assert "TypeError" in capfd.readouterr().err
+
+
+def test_an_outage_is_logged_after_several_short_ones(start, capfd):
+    reporter, error = start().reporter, DashboardError("The dashboard is down.")
+    for _ in range(MAX_REPEATS):
+        reporter.handle_error(error)
+        reporter.handle_success()
+    capfd.readouterr()
+
+    reporter.handle_error(error)
+
+    assert str(error) in capfd.readouterr().err
 
 
 def test_a_worker_whose_token_is_rejected_takes_over_nothing(start):

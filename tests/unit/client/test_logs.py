@@ -102,8 +102,16 @@ def test_line_is_not_a_logged_error_of_the_running_task(request):
             ["--pool=prefork"],
             "Own is not supported",
         ),
+        (
+            (
+                "connect(app, url='x', fail_on_logged_exception=True)\n@app.task\ndef send(): pass\n"
+                "logger = logging.getLogger('shop.mail'); logging.config.dictConfig({'version': 1})"
+            ),
+            [],
+            "shop.mail",
+        ),
     ],
-    ids=["wrong token", "no settings", "other app", "failed set-up", "unknown pool"],
+    ids=["wrong token", "no settings", "other app", "failed set-up", "unknown pool", "disabled logger"],
 )
 def test_worker_says_once_why_it_captures_nothing(tmp_path, setup, options, text):
     command = [sys.executable, "-c", WORKER.format(setup=setup), *options]
