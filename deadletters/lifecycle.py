@@ -177,39 +177,39 @@ class Decision(StrEnum):
     DUE = "due", _("An automatic retry is due."), _("It starts with the scheduler's next scan.")
     REQUESTED = "requested", _("An operator has asked for a retry."), _("It starts with the scheduler's next scan.")
     SCHEDULED = "scheduled", _("An automatic retry is scheduled."), _("It starts when the cooldown has passed.")
-    IN_RUN = "in_run", _("The letter is part of a recovery run."), _("The run sends it in its turn.")
+    IN_RUN = "in_run", _("A recovery run is in progress."), _("It sends each letter in turn.")
     SUSPENDED = (
         "suspended",
         _("Automatic retries are suspended, because recovered letters keep failing."),
         _("They continue when the suspension ends."),
     )
-    MUTED = "muted", _("The letter or its group is muted."), _("Automatic retries continue when the mute ends.")
+    MUTED = "muted", _("An operator has muted this failure."), _("Automatic retries continue when the mute ends.")
     AWAITS_BUILD = (
         "awaits_build",
-        _("A mute or a fix names a build."),
-        _("Automatic retries continue when that build is deployed."),
+        _("This failure is marked as fixed in a future build, or muted until that build."),
+        _("Automatic retries wait until the build is deployed."),
     )
     AWAITS_GROUP = (
         "awaits_group",
-        _("The letter's group is not known yet."),
-        _("Its policy applies once a worker has grouped it."),
+        _("Grouping has not finished."),
+        _("Policies apply once a worker has grouped the failure."),
     )
     AWAITS_HANDLER = (
         "awaits_handler",
         _("No worker had a handler for this message type."),
-        _("It is retried automatically when a worker has one."),
+        _("An automatic retry starts when a worker has one."),
     )
 
     # Open, and left to a person.
     MANUAL = (
         "manual",
         _("No automatic policy covers this failure."),
-        _("Recover the letter, or add an automatic policy."),
+        _("Recover manually, or add an automatic policy."),
     )
     IN_FLIGHT = (
         "in_flight",
-        _("Another delivery may still do the work, so policies and runs skip the letter."),
-        _("Wait for its outcome, or recover this letter by itself."),
+        _("Another delivery may still do the work, so policies and runs send nothing."),
+        _("Wait for its outcome, or recover a letter from its own page."),
     )
     HAS_WARNINGS = (
         "has_warnings",
@@ -219,46 +219,46 @@ class Decision(StrEnum):
     SCHEDULE_DISABLED = (
         "schedule_disabled",
         _("The recovery schedule is disabled."),
-        _("Enable it in the admin, or recover the letter."),
+        _("Enable it in the admin, or recover manually."),
     )
-    RUN_PAUSED = "run_paused", _("The letter's recovery run is paused."), _("Resume or stop the run.")
+    RUN_PAUSED = "run_paused", _("The recovery run is paused."), _("Resume or stop the run.")
     LINKED_TASK = (
         "linked_task",
         _("A linked task has no automatic policy."),
-        _("Add one for each linked task, or recover the letter."),
+        _("Add one for each linked task, or recover manually."),
     )
-    NO_RETRIES_LEFT = "no_retries_left", _("No automatic retries are left."), _("Recover or give up the letter.")
+    NO_RETRIES_LEFT = "no_retries_left", _("No automatic retries are left."), _("Recover manually, or give up.")
     UNSCHEDULED = (
         "unscheduled",
-        _("The letter was written without a time for its retry."),
-        _("Recover the letter, or hold and release it to apply its policy."),
+        _("A policy applies, but no retry has been scheduled."),
+        _("Recover manually, or hold and release to schedule the retry."),
     )
     UNSUPPORTED = (
         "unsupported",
-        _("The letter has no queue to go to."),
-        _("Choose a destination if its source allows that, or give up."),
+        _("There is no queue to send a recovery to."),
+        _("Choose a destination if the source allows that, or give up."),
     )
 
     # Held.
-    HELD = "held", _("An operator holds the letter."), _("Release or recover it.")
-    GROUP_HELD = "group_held", _("The letter's group is held."), _("Release the group or the letter.")
+    HELD = "held", _("An operator has placed a hold."), _("Release the hold, or recover manually.")
+    GROUP_HELD = "group_held", _("The group is held."), _("Release the group, or single letters.")
     RESTORED = (
         "restored",
         _("The database was restored, so the work may have been done since the backup."),
-        _("Check that, then release or give up the letter."),
+        _("Check that, then release or give up."),
     )
     INSPECT = (
         "inspect",
         _("It is unclear whether the work has been done."),
-        _("Read the letter's history, then recover or give up."),
+        _("Read the history, then recover or give up."),
     )
-    REFUSED = "refused", _("The recovery was refused."), _("Remove the cause, then release or recover the letter.")
+    REFUSED = "refused", _("The recovery was refused."), _("Remove the cause, then release or recover.")
     NEEDS_BUILD = (
         "needs_build",
         _("The worker's build cannot run the task."),
         _(
-            "A new build on all workers of its queue releases the letter. If builds have no names, the first three "
-            "restarts of those workers do. You can also release it yourself."
+            "A new build on all workers of its queue ends the hold. If builds have no names, the first three "
+            "restarts of those workers do. You can also release the hold yourself."
         ),
     )
     NO_OUTCOME = (
@@ -269,7 +269,7 @@ class Decision(StrEnum):
     EXHAUSTED = (
         "exhausted",
         _("The policy allows no further retry."),
-        _("Recover the letter. Marking its group as fixed in a build retries it too, unless it has had ten repeats."),
+        _("Recover manually, or mark the group as fixed in a build. A build retries no letter after ten repeats."),
     )
 
     # Recovering.

@@ -18,18 +18,28 @@ _WAITS_SQL = """
 SELECT d.dead_letter_id, d.decision, d.waits_until, d.policy_id, l.source_table AS source, l.next_recovery_at,
        (SELECT name FROM deadletters_recovery_policies WHERE id = d.policy_id) AS policy_name,
        r.run_id, r.state AS run_state, r.pause_reason,
+       r.kind = 'schedule' AND r.waiting_since IS NOT NULL AS is_policy_probing,
        CASE WHEN r.starts_at > %(now)s THEN r.starts_at
             WHEN r.waiting_since IS NOT NULL AND r.next_probe_at > %(now)s THEN r.next_probe_at END AS run_sends_at,
        (l.muted_until > %(now)s
         OR l.muted_until_generation <> '' AND NOT deadletters_has_deployed(l.source_table, l.muted_until_generation)
-        OR (SELECT deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
-                                        ARRAY[l.source_table], %(now)s)
-              FROM deadletters_group_fingerprints f JOIN deadletters_failure_groups g USING (group_id)
-             WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version)) IS TRUE AS is_muted
+        OR deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,
+                                ARRAY[l.source_table], %(now)s)) IS TRUE AS is_muted,
+       g.state = 'fixed' AND d.decision IN ('manual', 'exhausted', 'no_retries_left')
+           AND deadletters_awaits_fix(l.dead_letter_id, g.fixed_in_generation, %(now)s) AS awaits_fix
   FROM deadletters_decide(%(ids)s::uuid[], %(now)s) d
  CROSS JOIN LATERAL (
-       SELECT *, deadletters_get_waiting_run(l.dead_letter_id, %(now)s) AS run_id
+       SELECT *, coalesce(
+                 deadletters_get_waiting_run(l.dead_letter_id, %(now)s),
+                 -- A run that waits for its canary takes a failed letter back only with its next step.
+                 (SELECT run_id FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
+                   WHERE i.item_id = l.current_item_id
+                     AND (d.decision = 'in_run' OR d.decision = 'manual' AND i.state = 'failed_again'
+                          AND r.kind = 'manual' AND r.state = 'running' AND r.waiting_since IS NOT NULL))) AS run_id
          FROM wh_dead_letters l WHERE l.dead_letter_id = d.dead_letter_id LIMIT 1) l
+  LEFT JOIN LATERAL (
+       SELECT g.* FROM deadletters_group_fingerprints f JOIN deadletters_failure_groups g USING (group_id)
+        WHERE f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version LIMIT 1) g ON true
   LEFT JOIN LATERAL (SELECT * FROM deadletters_recovery_runs r WHERE r.run_id = l.run_id LIMIT 1) r ON true
 """
 
@@ -48,14 +58,14 @@ class Wait(NamedTuple):
 
 
 def list_waits(ids: Sequence[UUID], *, now: datetime) -> list[Wait]:
-    """Return the decisions of `deadletters_decide`, corrected for runs, the schedule and the circuit breaker.
+    """Return the decisions of `deadletters_decide`, corrected for runs, fixes, the schedule and the circuit breaker.
 
-    Build retries are not predicted. Letters that do not exist are omitted.
+    Letters that do not exist are omitted.
     """
     rows = fetch_all(_WAITS_SQL, {"ids": uuid_array(ids), "now": now}) if ids else []
-    scheduled = [row for row in rows if _needs_schedule(row)]
-    is_enabled = not scheduled or is_recovery_enabled()
-    suspensions = {status.source: status.until for status in breaker.get_suspensions(now)} if scheduled else {}
+    is_enabled = not any(_needs_schedule(row) or row.awaits_fix for row in rows) or is_recovery_enabled()
+    has_scheduled = any(row.run_id is None and row.decision in _SCHEDULED for row in rows)
+    suspensions = {status.source: status.until for status in breaker.get_suspensions(now)} if has_scheduled else {}
     waits = []
     for row in rows:
         suspended_until = suspensions.get(row.source) or suspensions.get(None)  # Old runs name no source.
@@ -78,9 +88,13 @@ def list_waits(ids: Sequence[UUID], *, now: datetime) -> list[Wait]:
 
 
 def _needs_schedule(row: Row) -> bool:
+    if row.run_id:
+        return bool(row.is_policy_probing)
     if row.decision == Decision.IN_FLIGHT:
         return row.next_recovery_at is not None
-    return row.run_id is None and row.decision in (*_SCHEDULED, Decision.AWAITS_HANDLER)
+    if row.decision == Decision.AWAITS_BUILD:
+        return not row.is_muted
+    return row.decision in (*_SCHEDULED, Decision.AWAITS_HANDLER)
 
 
 def _correct_decision(
@@ -88,8 +102,10 @@ def _correct_decision(
 ) -> tuple[Decision, datetime | None]:
     if row.run_state == RunState.PAUSED:
         return Decision.RUN_PAUSED, None
-    if row.run_id:
+    if row.run_id and (is_enabled or not row.is_policy_probing):
         return Decision.IN_RUN, row.run_sends_at
+    if row.awaits_fix and is_enabled and not row.is_muted:
+        return Decision.AWAITS_BUILD, None
     if _needs_schedule(row) and not is_enabled and row.decision != Decision.IN_FLIGHT:
         return Decision.SCHEDULE_DISABLED, None
     if row.decision in _SCHEDULED:

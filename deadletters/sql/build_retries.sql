@@ -48,6 +48,18 @@ RETURNS SETOF uuid LANGUAGE sql STABLE AS $$
                   ELSE b.types @> ARRAY[l.message_type] END)
 $$;
 
+-- Returns true if a letter can expect a retry on p_build, the future build that fixes its group. Its workers must name
+-- their builds. Once any source has that build, only a run shows that the fix applies to this letter.
+-- The caller checks for mutes. Takes no locks.
+CREATE FUNCTION deadletters_awaits_fix(p_letter uuid, p_build text, p_now timestamptz) RETURNS boolean
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+BEGIN
+    RETURN NOT EXISTS (SELECT FROM deadletters_generations WHERE build = p_build) AND EXISTS (
+        SELECT FROM wh_dead_letters l, deadletters_get_restriction(p_letter, p_now) r
+         WHERE l.dead_letter_id = p_letter AND r.restriction = 'awaits_build' AND l.generation NOT IN ('', 'unversioned')
+           AND (l.origin IS NULL OR EXISTS (SELECT FROM deadletters_source_workers w WHERE w.source = l.source_table)));
+END $$;
+
 -- Returns the next p_limit groups after p_after in id order. is_due: the group has eligible letters and no build retry
 -- on this build of the project. JIT is off because compiling takes longer than the query.
 CREATE FUNCTION deadletters_build_retry_groups(p_build text, p_after uuid, p_limit integer, p_now timestamptz DEFAULT clock_timestamp())

@@ -9,8 +9,8 @@ from uuid import UUID
 from deadletters.groups.queries.waits import GroupWait, count_waits
 from deadletters.lifecycle import Decision
 
-_SENT_BY_POLICY = (Decision.DUE, Decision.SCHEDULED, Decision.SUSPENDED, Decision.AWAITS_BUILD, Decision.IN_FLIGHT)
-"""A letter in a run has a policy too, but a person may have started the run."""
+_SENT_BY_POLICY = (Decision.DUE, Decision.SCHEDULED, Decision.SUSPENDED, Decision.IN_FLIGHT)
+"""A letter in a run has a policy too, but a person may have started the run. A fix retries under any policy."""
 
 
 @dataclass(frozen=True)

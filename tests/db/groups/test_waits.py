@@ -11,17 +11,28 @@ from django_celery_beat.models import PeriodicTask
 from deadletters.groups import refingerprint
 from deadletters.groups.queries.waits import count_waits
 from deadletters.lifecycle import HELD, RECOVERED, RECOVERING
-from deadletters.models import DeadLetter, Disposition, FailureGroup, RunState
+from deadletters.models import (
+    DeadLetter,
+    Disposition,
+    FailureGroup,
+    Generation,
+    GroupState,
+    ItemState,
+    RunKind,
+    RunState,
+)
 from deadletters.models.run_reasons import PauseReason
 from deadletters.recovery.queries.letter_waits import get_wait
 from queues.db import fetch_value
 from tests.db.recovery.test_scheduler_suspension import create_past_scan
 from tests.support.factories import NOON, create_letter, create_run
+from tests.support.protocol import RemoteWorker
 
 pytestmark = pytest.mark.django_db
 
 TOMORROW = timezone.now() + timedelta(days=1)
 PERSON, AUTOMATIC, SET_ASIDE = (True, False), (False, True), (False, False)
+PROBING = {"waiting_since": NOON, "next_probe_at": TOMORROW, "wait_ends_at": TOMORROW}
 IN_FLIGHT = [{"code": "in_flight", "text": "Queued", "since": TOMORROW.isoformat()}]
 
 
@@ -88,6 +99,80 @@ def test_disabled_schedule_leaves_letters_to_a_person_unless_the_group_is_muted(
 
     FailureGroup.objects.update(muted_until=TOMORROW)
     assert classify() == {"muted": SET_ASIDE}
+
+
+def test_run_of_a_policy_cannot_probe_while_the_schedule_is_disabled():
+    create_scheduled()
+    create_run(list(DeadLetter.objects.all()), kind=RunKind.SCHEDULE, state=RunState.RUNNING, **PROBING)
+    assert classify() == {"in_run": AUTOMATIC}
+
+    PeriodicTask.objects.update(enabled=False)
+    assert classify() == {"schedule_disabled": PERSON}
+
+
+def mark_fixed():
+    refingerprint.update_groups()
+    FailureGroup.objects.update(state=GroupState.FIXED, fixed_in_generation="next")
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, {"awaits_build": AUTOMATIC}),
+        ({"recovery_status": HELD, "hold_reason": "exhausted"}, {"awaits_build": AUTOMATIC}),
+        ({"recovery_status": HELD, "hold_reason": "exhausted", "repeat_count": 10}, {"exhausted": PERSON}),
+        ({"warnings": [{"code": "has_copy", "text": "Copied"}]}, {"has_warnings": PERSON}),
+        ({"generation": "unversioned"}, {"manual": PERSON}),
+        ({"muted_until": TOMORROW}, {"manual": SET_ASIDE}),
+    ],
+)
+def test_letter_waits_for_a_fix_only_if_its_build_will_retry_it(fields, expected):
+    create_letter(cause="terminal")
+    DeadLetter.objects.update(**fields)
+    mark_fixed()
+
+    assert classify() == expected
+
+
+def test_letter_needs_a_person_again_if_the_fix_is_a_build_of_another_source():
+    worker = RemoteWorker()
+    worker.beat()
+    worker.fail()
+    DeadLetter.objects.update(generation="current")
+    mark_fixed()
+    assert classify() == {"awaits_build": AUTOMATIC}
+
+    Generation.objects.create(source="shipping", service="shipping", build="next")
+    assert classify() == {"manual": PERSON}
+
+
+@pytest.mark.parametrize(("fields", "decision"), [({}, "schedule_disabled"), ({"cause": "terminal"}, "manual")])
+def test_fix_is_not_automatic_while_the_schedule_is_disabled(fields, decision):
+    create_scheduled()
+    DeadLetter.objects.update(**fields)
+    mark_fixed()
+    PeriodicTask.objects.update(enabled=False)
+
+    assert classify() == {decision: PERSON}
+
+
+@pytest.mark.parametrize(
+    ("cause", "fields", "expected"),
+    [
+        ("terminal", {"state": RunState.RUNNING}, {"in_run": AUTOMATIC}),
+        ("terminal", {"state": RunState.STOPPED}, {"manual": PERSON}),
+        (
+            "attempts_exhausted",
+            {"state": RunState.PAUSED, "pause_reason": PauseReason.CANARY_MAY_NOT_RETURN},
+            {"run_paused": PERSON},
+        ),
+    ],
+)
+def test_failed_probe_follows_its_run_before_the_run_takes_it_back(cause, fields, expected):
+    run = create_run(create_scheduled(), states=[ItemState.FAILED_AGAIN], **PROBING, **fields)
+    DeadLetter.objects.update(cause=cause, current_item_id=run.items.get().pk)
+
+    assert classify() == expected
 
 
 def test_suspension_ends_by_itself():

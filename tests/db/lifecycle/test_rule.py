@@ -377,7 +377,9 @@ class Operations(RuleBasedStateMachine):
             assert decision.way_out
             assert decision is not Decision.UNSCHEDULED
             if letter.recovery_status == HELD:
-                assert decision in (Decision.HELD, Decision.GROUP_HELD, Decision.IN_RUN, letter.hold_reason)
+                awaits_fix = letter.hold_reason == Decision.EXHAUSTED and decision is Decision.AWAITS_BUILD
+                reasons = (Decision.HELD, Decision.GROUP_HELD, Decision.IN_RUN, letter.hold_reason)
+                assert decision in reasons or awaits_fix
             else:
                 assert decision not in HOLDS
 
