@@ -43,6 +43,7 @@ ON_REQUEST = {
     "client_latency": "tests.bench.capture.client_latency",
     "django_tasks": "tests.bench.django_tasks.django_tasks",
     "growth": "tests.bench.growth.growth",
+    "mail_outage": "tests.bench.mail_outage.mail_outage",
     "masking": "tests.bench.masking.masking",
     "moves": "tests.bench.moves.moves",
     "outdated_statistics": "tests.bench.bursts.outdated_statistics",
@@ -63,11 +64,16 @@ def main() -> None:
     parser.add_argument("--repeats", type=int, default=3, help="measurements per case (default: 3)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the amount of work (default: 1)")
     parser.add_argument("--letters", type=int, default=1_000_000, help="letters to seed (default: 1000000)")
+    parser.add_argument(
+        "--outage-seconds", type=float, default=Bench.outage_seconds, help="length of mail_outage (default: 600)"
+    )
     options = parser.parse_args()
     if unknown := set(options.names) - set(BENCHMARKS):
         parser.error(f"unknown benchmark: {', '.join(sorted(unknown))}")
 
-    bench = Bench(repeats=options.repeats, scale=options.scale, letters=options.letters)
+    bench = Bench(
+        repeats=options.repeats, scale=options.scale, letters=options.letters, outage_seconds=options.outage_seconds
+    )
     with temporary_project("tests.bench.settings"):
         ((version, fsync),) = execute("SELECT current_setting('server_version'), current_setting('fsync')")
         print(f"Python {platform.python_version()}, PostgreSQL {version}, fsync {fsync}")

@@ -31,6 +31,7 @@ class Bench:
     repeats: int
     scale: float
     letters: int
+    outage_seconds: float = 600
 
     def size(self, full_size: int) -> int:
         """Return an amount of work, adjusted by `--scale`."""

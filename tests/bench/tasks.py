@@ -5,6 +5,7 @@ from celery import shared_task
 from celery.signals import task_received
 
 from tests.bench import work
+from tests.support import mail
 
 TASK_SECONDS = float(os.environ.get("BENCH_TASK_SECONDS", "0"))
 
@@ -35,6 +36,9 @@ def ordinary(payload):
 @shared_task(name="bench.call_dependency", acks_late=False)
 def call_dependency(payload):
     work.call_dependency(payload)
+
+
+send_receipt = shared_task(name="bench.send_receipt", acks_late=False)(mail.send_receipt)
 
 
 def mark_task(**_):

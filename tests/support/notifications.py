@@ -40,7 +40,7 @@ def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
 
 
 @contextmanager
-def receive_mail() -> Iterator[tuple[str, list[EmailMessage]]]:
+def receive_mail(port: int | None = None) -> Iterator[tuple[str, list[EmailMessage]]]:
     """Yield an Apprise URL and the e-mails that were sent to it."""
     received = []
 
@@ -49,7 +49,7 @@ def receive_mail() -> Iterator[tuple[str, list[EmailMessage]]]:
             received.append(message_from_bytes(envelope.content, policy=policy.default))
             return "250 OK"
 
-    controller = Controller(Handler(), hostname="127.0.0.1", port=get_free_port(), ready_timeout=60)
+    controller = Controller(Handler(), hostname="127.0.0.1", port=port or get_free_port(), ready_timeout=60)
     controller.start()
     try:
         yield f"mailto://127.0.0.1:{controller.port}?from=alerts@shop.example&to=ops@shop.example", received

@@ -17,6 +17,7 @@ from celery.utils.log import get_task_logger
 from celery.worker.request import Request
 
 from deadletters import client
+from tests.support.mail import send_receipt
 from tests.system.celery.project.app import app
 from tests.system.celery.project.recording import ledger, record, record_body
 from tests.system.celery.project.settings import DIRECTORY, NAME
@@ -141,6 +142,14 @@ task(catch, bind=True)
 task(catch, bind=True, name="catch_late", acks_late=True)
 task(catch, bind=True, name="mail.send")
 task(catch, bind=True, name="mail.send_late", acks_late=True)
+task(send_receipt)
+
+
+@task
+def charge_card(port, recipient):
+    """Logs the same error as `send_receipt`, but after it has done work that must not be repeated."""
+    record("charged", app.current_worker_task.request)
+    send_receipt(port, recipient)
 
 
 class CustomRequest(Request):

@@ -1,0 +1,135 @@
+"""Two outages of a mail server, with the guide's set-up, the default alert rules, one policy and no user."""
+
+import socket
+from collections import Counter
+from datetime import timedelta
+
+import pytest
+
+from deadletters import bootstrap
+from deadletters.models import DeadLetter, RecoveryStatus
+from queues import periodic
+from queues.core.outcomes import Cause
+from queues.core.sources import OUTBOX
+from tests.support.draining import drain
+from tests.support.launcher import get_free_port
+from tests.support.notifications import receive_mail, receive_webhooks
+from tests.support.waiting import create_waiting_policy, pass_time
+from tests.support.workers import TIMEOUT, eventually
+from tests.system.celery.setups import Setup
+
+pytestmark = pytest.mark.slow
+
+MAIL_TASK, PAYMENT_TASK = "send_receipt", "charge_card"
+MINUTES_TO_FINISH = 5
+
+
+def run_periodic_work():
+    """Do the work of the dashboard's worker once. Return True if no recovery was in flight before or afterwards."""
+    recovering = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERING)
+    was_idle = not recovering.exists()
+    for run in periodic.run_due(everything=True, patience=TIMEOUT).values():
+        assert not run.result(TIMEOUT)
+    drain(OUTBOX)
+    return was_idle and not recovering.exists()
+
+
+class Night:
+    """The shop, whose mail server is down except during `end_outage`."""
+
+    def __init__(self, deployment, notifications):
+        self.deployment, self.notifications = deployment, notifications
+        self.port = get_free_port()
+        self.sent = []
+
+    def send(self, task, *names):
+        for name in names:
+            self.deployment.call("send_task", task, name, {"args": [self.port, f"{name}@shop.example"]})
+            self.sent.append(name)
+
+    def settle(self):
+        eventually(lambda: DeadLetter.objects.count() == len(self.sent), "every task has a letter")
+        eventually(run_periodic_work, "every recovery has an outcome")
+
+    def kill_worker_before_it_sends(self, name):
+        """Kill the worker while a new task and a probe wait for the server's greeting."""
+        with socket.create_server(("127.0.0.1", self.port)) as server:
+            server.settimeout(TIMEOUT)
+            self.send(MAIL_TASK, name)
+            pass_time(timedelta(minutes=1))
+            run_periodic_work()
+            with server.accept()[0], server.accept()[0]:
+                eventually(
+                    lambda: self.deployment.count("acknowledged") == self.deployment.count("started"),
+                    "the broker no longer has the tasks",
+                )
+                self.deployment.kill_worker()
+        self.deployment.restart_worker()
+
+    def end_outage(self):
+        """Return the recipients of the mails that arrive."""
+        with receive_mail(self.port) as (_url, mails):
+            for _ in range(MINUTES_TO_FINISH):
+                pass_time(timedelta(minutes=1))
+                self.settle()
+        return sorted(mail["To"].partition("@")[0] for mail in mails)
+
+    def take_notifications(self, count):
+        """Return the step and the task that each new notification announces."""
+        eventually(lambda: run_periodic_work() and len(self.notifications) >= count, "the notifications arrive")
+        titles = [notification["title"] for notification in self.notifications]
+        self.notifications.clear()
+        return sorted((title.partition(":")[0], title.split()[-1]) for title in titles)
+
+
+@pytest.fixture
+def night(deploy, settings, dashboard_url):
+    with receive_webhooks() as (url, notifications):
+        settings.DEADLETTERS = {
+            **settings.DEADLETTERS,
+            "CONNECTORS": {},
+            "BASE_URL": dashboard_url,
+            "ALERT_CHANNELS": {"default": url},
+            "EPISODE_QUIET_SECONDS": 1,
+        }
+        bootstrap.create_default_alert_rules()
+        setup = Setup("prefork", reporting="http")
+        deployment = deploy(setup, fail_on_logged_exception=True, fail_on_logged_error=[])
+        deployment.wait_until_ready()
+        yield Night(deployment, notifications)
+
+
+def test_two_outages_are_announced_and_finished_without_a_person(night):
+    create_waiting_policy(
+        source="shop",
+        message_type=MAIL_TASK,
+        cause=Cause.IMPORTED,
+        error_class="ConnectionRefusedError",
+        is_safe_to_repeat=True,
+        max_recoveries=3,
+    )
+
+    night.send(MAIL_TASK, "ada", "ben", "cleo")
+    night.send(PAYMENT_TASK, "payer")
+    night.settle()
+    assert night.take_notifications(2) == [("New error", MAIL_TASK), ("New error, needs a person", PAYMENT_TASK)]
+    assert night.end_outage() == ["ada", "ben", "cleo"]
+    assert night.take_notifications(1) == [("Finished", MAIL_TASK)]
+
+    night.send(MAIL_TASK, "dan", "eva")
+    night.settle()
+    assert night.take_notifications(1) == [("Failing", MAIL_TASK)]
+    night.send(MAIL_TASK, "finn", "gus")
+    night.deployment.upgrade(DEADLETTERS_BUILD="2.0")
+    night.settle()
+    night.kill_worker_before_it_sends("hana")
+    night.settle()
+    assert night.end_outage() == ["dan", "eva", "finn", "gus", "hana"]
+    assert night.take_notifications(1) == [("Finished", MAIL_TASK)]
+
+    night.deployment.stop_worker()
+    assert night.deployment.count("charged") == 1
+    assert Counter(DeadLetter.objects.values_list("message_type", "recovery_status")) == {
+        (MAIL_TASK, RecoveryStatus.RECOVERED): 8,
+        (PAYMENT_TASK, RecoveryStatus.PENDING): 1,
+    }
