@@ -124,8 +124,10 @@ def test_two_outages_are_announced_and_finished_without_a_person(night):
     night.settle()
     night.kill_worker_before_it_sends("hana")
     night.settle()
+    # The worker's death is another group, to which the probe's letter has moved.
+    assert night.take_notifications(1) == [("New error", MAIL_TASK)]
     assert night.end_outage() == ["dan", "eva", "finn", "gus", "hana"]
-    assert night.take_notifications(1) == [("Finished", MAIL_TASK)]
+    assert night.take_notifications(2) == [("Ended", MAIL_TASK), ("Finished", MAIL_TASK)]
 
     night.deployment.stop_worker()
     assert night.deployment.count("charged") == 1
