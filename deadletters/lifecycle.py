@@ -113,7 +113,7 @@ class WarningClass(StrEnum):
 
     WAIT = "wait"  # Blocks automation and runs. A person can still recover the single letter.
     PERSON = "person"  # Blocks automation, and a person must acknowledge it.
-    REPEAT = "repeat"  # The same, but the only risk is that the task runs twice.
+    REPEAT = "repeat"  # The same, but a policy can declare the task safe to repeat, which allows automation.
     NOTICE = "notice"  # Blocks nothing.
 
 
@@ -211,12 +211,17 @@ class Decision(StrEnum):
         _("Another delivery may still do the work, so policies and runs skip the letter."),
         _("Wait for its outcome, or recover this letter by itself."),
     )
-    HAS_WARNINGS = "has_warnings", _("A warning prevents automatic retries."), _("Read it, then recover or give up.")
+    HAS_WARNINGS = (
+        "has_warnings",
+        _("A warning prevents automatic retries."),
+        _("Read it, then recover or give up. A policy can cover a task that is safe to repeat."),
+    )
     SCHEDULE_DISABLED = (
         "schedule_disabled",
         _("The recovery schedule is disabled."),
         _("Enable it in the admin, or recover the letter."),
     )
+    RUN_PAUSED = "run_paused", _("The letter's recovery run is paused."), _("Resume or stop the run.")
     LINKED_TASK = (
         "linked_task",
         _("A linked task has no automatic policy."),
@@ -264,7 +269,7 @@ class Decision(StrEnum):
     EXHAUSTED = (
         "exhausted",
         _("The policy allows no further retry."),
-        _("Recover the letter, or mark its group as fixed in a build."),
+        _("Recover the letter. Marking its group as fixed in a build retries it too, unless it has had ten repeats."),
     )
 
     # Recovering.
@@ -292,6 +297,16 @@ HOLD_REASONS = (
     Decision.EXHAUSTED,
 )
 """The values of `DeadLetter.hold_reason`. Of two that apply, a letter keeps the one that comes first here."""
+
+AUTOMATIC_DECISIONS = (
+    *(Decision.DUE, Decision.REQUESTED, Decision.SCHEDULED, Decision.IN_RUN, Decision.SUSPENDED),
+    *(Decision.AWAITS_BUILD, Decision.AWAITS_GROUP, Decision.AWAITS_HANDLER),
+    *(Decision.AWAITS_ETA, Decision.QUEUED, Decision.SENT, Decision.DELAYED, Decision.RETRYING),
+)
+"""The waits that end without a person. So does `IN_FLIGHT`, if the letter has a time for its retry."""
+
+SET_ASIDE_DECISIONS = (Decision.MUTED, Decision.HELD, Decision.GROUP_HELD, Decision.GIVEN_UP, Decision.INACTIVE)
+"""The decisions for which nobody has to act, although nothing is sent. A decision in neither list needs a person."""
 
 NEEDS_BUILD_REFUSALS = ("signature_changed", "unregistered_task", "unreadable")
 """The codes of the workers' refusals that a deploy can end, unless an argument would move. Others are `refused`."""

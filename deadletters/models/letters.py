@@ -57,6 +57,10 @@ class RecoveryStatus(models.IntegerChoices):
     REDELIVERED = 5, gettext_lazy("Redelivered (unconfirmed)")
 
 
+HAS_UNPARSED_ERROR = Q(error_class=None, recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.HELD])
+"""The letters that wait for `groups.refingerprint.parse_errors`."""
+
+
 class Disposition(models.IntegerChoices):
     """An operator's decision about a letter or group. It overrides the recovery policies."""
 
@@ -64,6 +68,15 @@ class Disposition(models.IntegerChoices):
     RETRY_NOW = 1, gettext_lazy("Retry now")
     HOLD_INDEFINITELY = 2, gettext_lazy("Hold")
     MARK_PERMANENTLY_FAILED = 3, gettext_lazy("Give up")
+
+
+WAIT_KEY_SQL = (
+    f"(left(message_type, {TYPE_PREFIX}) || ' ' || source_table || ' ' || recovery_status::text"
+    " || operator_disposition::text || (next_recovery_at IS NULL)::text || (warnings IS NULL)::text"
+    " || (muted_until IS NULL AND muted_until_generation IS NULL)::text || coalesce(left(hold_reason, 20), '')"
+    " || CASE cause WHEN 'no_handler' THEN recovery_attempts::text ELSE '' END) COLLATE \"C\""
+)
+"""The stored facts that tell a letter which is left to a person from the others. See `groups/queries/waits.py`."""
 
 
 class DeadLetterQuerySet(models.QuerySet["DeadLetter"]):
@@ -114,6 +127,8 @@ class DeadLetter(models.Model):
             tokens have this time for the messages of recoveries.
         warnings: The stored warnings, or None. Read them with `get_warnings`, which adds the derived ones.
         reopened_at: When a person last reopened the letter although its work seemed to be done.
+        error_class: With `error_code`, as in `errors.fingerprints.Fingerprint`. Both are None until they are parsed.
+        repeat_count: How often automation has sent the letter although it may have run. See `sql/repeats.sql`.
     """
 
     dead_letter_id = models.UUIDField(primary_key=True)
@@ -162,6 +177,7 @@ class DeadLetter(models.Model):
     original_id = models.UUIDField(null=True)
     edited_version = models.IntegerField(null=True)
     recoveries_total = models.IntegerField(db_default=0)
+    repeat_count = models.IntegerField(db_default=0, editable=False)
     held_by_group = models.UUIDField(null=True)
     decided_at = models.DateTimeField(null=True)
     given_up_at = models.DateTimeField(null=True, editable=False)  # Set by a trigger when the status changes.
@@ -175,6 +191,8 @@ class DeadLetter(models.Model):
     dequeued_at = models.DateTimeField(null=True, editable=False)
     warnings = models.JSONField(null=True, editable=False)
     reopened_at = models.DateTimeField(null=True, editable=False)
+    error_class = models.TextField(null=True, editable=False)
+    error_code = models.TextField(null=True, editable=False)
 
     objects = DeadLetterQuerySet.as_manager()
 
@@ -328,11 +346,23 @@ class DeadLetter(models.Model):
                 fields=["original_id"],
                 condition=Q(original_id__isnull=False),
             ),
-            # For alerts and the overview. Operators' and groups' holds do not slow down their scans.
+            # For the system's holds. Operators' and groups' holds do not slow down its scans.
             models.Index(
                 name="wh_dead_letters_system_holds",
                 fields=["error_fingerprint", "error_fingerprint_version", "hold_reason"],
                 condition=Q(hold_reason__isnull=False),
+            ),
+            # For the reasons why a group's letters wait. Every type meets the condition, which keeps other queries off.
+            models.Index(
+                F("error_fingerprint"),
+                F("error_fingerprint_version"),
+                models.Func(template=WAIT_KEY_SQL, output_field=models.TextField()),
+                F("dead_lettered_at"),
+                name="wh_dead_letters_waits",
+                condition=Q(
+                    message_type__gte="",
+                    recovery_status__in=[RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD],
+                ),
             ),
             # For releasing letters when a group's hold is lifted.
             models.Index(
@@ -346,6 +376,7 @@ class DeadLetter(models.Model):
                 fields=["error_fingerprint_version", "error_fingerprint"],
                 condition=HAS_OUTDATED_FINGERPRINT,
             ),
+            models.Index(name="wh_dead_letters_unparsed", fields=["-dead_lettered_at"], condition=HAS_UNPARSED_ERROR),
         ]
 
     def __str__(self) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 from psycopg.sql import Literal
 
 from deadletters import lifecycle
+from deadletters.common.failures.reasons import LOST_WORKER_REASONS
 from deadletters.models import Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
 from deadletters.models.subjects import RULE_POSITION
@@ -25,6 +26,7 @@ FILES = [
     "lifecycle.sql",
     "progress.sql",
     "warnings.sql",
+    "repeats.sql",
     "fingerprints.sql",
     "builds.sql",
     "samples.sql",
@@ -70,6 +72,7 @@ CONSTANTS = {
     "erased": ERASED,
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
+    "lost_worker_reasons": _render_values(LOST_WORKER_REASONS),
     "transitions": _render_rows(
         (row.event, status, row.to_status) for row in lifecycle.TRANSITIONS for status in row.from_statuses
     ),
@@ -83,6 +86,8 @@ CONSTANTS = {
     "outcome_timeout": f"interval '{lifecycle.OUTCOME_TIMEOUT.total_seconds():g} seconds'",
     "max_retry_delay": f"interval '{lifecycle.MAX_RETRY_DELAY.days} days'",
     "max_handler_recoveries": str(lifecycle.MAX_HANDLER_RECOVERIES),
+    "max_repeats": str(lifecycle.MAX_REPEATS),
+    "first_repeat_interval": f"interval '{lifecycle.FIRST_REPEAT_INTERVAL.total_seconds():g} seconds'",
 }
 
 _WORK_COLUMNS = [

@@ -62,13 +62,13 @@ CREATE FUNCTION deadletters_get_automatic_rejection(
            WHEN r.restriction IN ('given_up', 'held', 'group_held') THEN 'held'
            WHEN p_has_changed THEN 'changed'
            WHEN r.hold_reason <> 'exhausted' OR r.hold_reason = 'exhausted' AND p_kind = 'schedule' THEN 'held'
-           WHEN r.restriction IN ('in_flight', 'has_warnings', 'linked_task') THEN r.restriction
+           WHEN r.restriction IN ('in_flight', 'has_warnings', 'no_retries_left', 'linked_task') THEN r.restriction
            WHEN r.restriction <> 'exhausted' THEN 'muted'
            WHEN NOT (p_disposition = {{Disposition.RETRY_NOW}}
                      OR p_kind <> 'schedule' AND EXISTS (
                         SELECT FROM deadletters_failure_groups g
                          WHERE g.group_id = p_group AND g.fixed_in_generation = p_generation)
-                     OR deadletters_is_automatic(p_letter)) THEN 'manual_policy'
+                     OR deadletters_is_automatic(p_letter, p_kind = 'schedule')) THEN 'manual_policy'
            END
       FROM deadletters_get_restriction(p_letter, p_now) r
 $$;
@@ -101,3 +101,27 @@ CREATE FUNCTION deadletters_get_rejection(
       FROM letter
     OFFSET 0  -- Otherwise the rules are evaluated again wherever the caller mentions the result.
 $$;
+
+-- Returns the started run that will send a letter, or NULL. A running one comes before a paused one.
+CREATE FUNCTION deadletters_get_waiting_run(p_letter uuid, p_now timestamptz) RETURNS uuid
+LANGUAGE plpgsql STABLE{{by_key}} AS $$
+DECLARE
+    v_item record;
+BEGIN
+    FOR v_item IN
+        SELECT i.cycle, i.row_version, r.run_id, r.plan, r.confirmed_at, r.kind, r.generation
+          FROM (SELECT * FROM deadletters_recovery_items WHERE dead_letter_id = p_letter OFFSET 0) i
+         CROSS JOIN LATERAL (SELECT * FROM deadletters_recovery_runs r WHERE r.run_id = i.run_id LIMIT 1) r
+         WHERE i.state = 'waiting' AND r.state IN ('running', 'paused')
+         ORDER BY r.state = 'paused'
+    LOOP
+        PERFORM FROM deadletters_get_rejection(
+                p_letter, v_item.cycle, v_item.row_version, v_item.plan @> '{"include_held": true}', v_item.confirmed_at,
+                v_item.kind, v_item.generation, p_now) c
+          WHERE c.rejection IS NULL;
+        IF FOUND THEN
+            RETURN v_item.run_id;
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;

@@ -17,6 +17,7 @@ from deadletters.standalone.embedded import urls as embedded
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.embedded.paths import DataPaths, data_dir
 from deadletters.standalone.environment import (
+    DEMO_QUEUE,
     database_settings,
     env,
     get_alert_channels,
@@ -244,6 +245,8 @@ DEADLETTERS: dict[str, Any] = {
     **_config_file,
 }
 if DEMO:
+    _tasks = ("award_loyalty_points", "book_revenue", "build_sales_report", "refresh_exchange_rate")
+    CELERY_TASK_ROUTES = {f"shop.{name}": {"queue": DEMO_QUEUE} for name in _tasks}
     _repository = "https://git.example.com/shop"
     _links = {
         "root": str(BASE_DIR),
@@ -253,9 +256,13 @@ if DEMO:
     }
     DEADLETTERS.setdefault("LINKS", [_links])
     DEADLETTERS.setdefault("SUBJECT_LINKS", {"order": "https://shop.example.com/orders/{id}/"})
+_capture_options = {"fail_on_logged_exception": DEMO, **env.json_object("DEADLETTERS_CAPTURE_OPTIONS")}
 if env.flag("DEADLETTERS_CAPTURE_CELERY", default=DEMO):
     # The spool lasts as long as an embedded database, about which the launcher warns.
     _options = {"warn_if_temporary": DATABASES["default"]["HOST"] != str(DataPaths(data=DATA_DIR).sockets)}
+    _options |= _capture_options
+    if "celery" not in DEADLETTERS.get("CONNECTORS", {}):
+        OPTIONS_FROM_ENVIRONMENT = {"celery": _capture_options}  # The pages then show how to change the variable.
     DEADLETTERS["CONNECTORS"] = {
         "celery": {"BACKEND": "deadletters.connectors.celery.CeleryConnector", "OPTIONS": _options},
         **DEADLETTERS.get("CONNECTORS", {}),

@@ -37,6 +37,7 @@ class SourceReason(StrEnum):
     FAILED_AFTER_RETRIES = "failed_after_retries", FailureReason.MAX_ATTEMPTS_EXCEEDED
     TASK_RAISED = "task_raised", FailureReason.MAX_ATTEMPTS_EXCEEDED
     ERROR_LOGGED = "error_logged", FailureReason.MAX_ATTEMPTS_EXCEEDED
+    EXCEPTION_LOGGED = "exception_logged", FailureReason.MAX_ATTEMPTS_EXCEEDED
     FAILURE_REPORTED = "failure_reported", FailureReason.MAX_ATTEMPTS_EXCEEDED
     RECOVERY_LOGGED_ERROR = "recovery_logged_error", FailureReason.UNKNOWN
     SOFT_TIME_LIMIT_EXCEEDED = "soft_time_limit_exceeded", FailureReason.LEASE_EXPIRED
@@ -70,3 +71,5 @@ class SourceReason(StrEnum):
 
 SOURCE_REASONS = {str(reason): reason for reason in SourceReason}
 DEATH_REASONS = (SourceReason.WORKER_DIED, SourceReason.CRASH_LOOP)
+LOST_WORKER_REASONS = (SourceReason.WORKER_LOST, SourceReason.TASK_INTERRUPTED, SourceReason.WORKER_DIED)
+"""The task's process or worker was killed or shut down. A time limit or a crash loop is the task's own failure."""

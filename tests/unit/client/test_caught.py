@@ -23,12 +23,17 @@ from deadletters.client.hooks.attempts import (
     TraceResult,
 )
 from deadletters.client.messaging.messages import Recovery, restart_task
-from deadletters.client.storage.capture import Options
+from deadletters.client.sending.silent_loggers import describe_silent_loggers
+from deadletters.client.storage.capture import Capture, Options
 from deadletters.common.log_records import RecordFactory
 from deadletters.errors.fingerprints import compute_fingerprint
 
 log = logging.Logger("mail")
 log.addHandler(logging.NullHandler())
+
+ANY_ERROR = Options(fail_on_logged_error=["*"])
+EXCEPTIONS = Options(fail_on_logged_exception=True)
+OPTED_OUT = Options(fail_on_logged_exception=True, fail_on_logged_error=["*"], ignore_logged_errors=["*"])
 
 
 @pytest.fixture
@@ -42,7 +47,7 @@ def app(monkeypatch):
 
 @pytest.fixture
 def run(app):
-    def run(function, *, fails_on_logged_error=True, recovery=None, excluded=(), follows_delivery=False, **options):
+    def run(function, *, capture=ANY_ERROR, recovery=None, excluded=(), follows_delivery=False, **options):
         """Return the outcome that the main process receives, which is None for a plain success."""
 
         def body():
@@ -53,7 +58,7 @@ def run(app):
             task.name,
             "id",
             recovery,
-            fails_on_logged_error=fails_on_logged_error,
+            logged_reason=capture.get_logged_reason(task.name),
             excluded_errors=name_classes(excluded),
             follows_delivery=follows_delivery,
         )
@@ -87,12 +92,53 @@ def send(handle=lambda _: log.exception("Not sent")):
         report_failure,
     ],
 )
-def test_a_caught_error_is_described_as_if_the_task_had_raised_it(run, handle):
-    outcome = run(lambda: send(handle))
+@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS])
+def test_a_caught_error_is_described_as_if_the_task_had_raised_it(run, handle, capture):
+    outcome = run(lambda: send(handle), capture=capture)
 
     functions = [line.split()[-1] for line in outcome.failure.trace.splitlines() if line.startswith("  File")]
     assert (functions[0], functions[-4:]) == ("trace_task", ["body", "<lambda>", "send", "connect"])
     assert (outcome.failure.message, outcome.warnings) == ("ConnectionError: SMTP is down", (CAUGHT_WARNING,))
+
+
+@pytest.mark.parametrize("recovery", [None, Recovery("token", "id")])
+@pytest.mark.parametrize(
+    ("task", "state", "reason"),
+    [
+        (lambda: (send(), log.error("Finished with errors")), "FAILURE", "exception_logged"),
+        (lambda: log.error("Gave up: %s", OSError()), "FAILURE", "exception_logged"),
+        (lambda: (send(), connect()), "FAILURE", "task_raised"),
+        (lambda: (send(), current_task.retry()), "RETRY", None),
+    ],
+)
+def test_a_logged_exception_is_the_failure_unless_the_task_raises_or_retries(run, task, state, reason, recovery):
+    outcome = run(task, capture=EXCEPTIONS, recovery=recovery)
+
+    assert (outcome.state, outcome.failure and outcome.reason) == (state, reason)
+
+
+@pytest.mark.parametrize(
+    "task", [lambda: log.error("No recipient"), lambda: log.error("No recipient", exc_info=(None,) * 3)]
+)
+def test_an_error_without_an_exception_is_only_counted_but_confirms_no_recovery(run, task):
+    assert run(task, capture=EXCEPTIONS) == Outcome("SUCCESS", has_logged_error=True, lacks_exception=True)
+    assert run(task, capture=EXCEPTIONS, recovery=Recovery("token", "id")).reason == "recovery_logged_error"
+
+
+@pytest.mark.parametrize(("capture", "excluded"), [(Options(), []), (OPTED_OUT, []), (EXCEPTIONS, [OSError])])
+def test_a_logged_exception_makes_no_letter_by_default_or_after_opting_out(run, capture, excluded):
+    assert run(send, capture=capture, excluded=excluded) == Outcome("SUCCESS", has_logged_error=True)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_disabled", "is_named"),
+    [(EXCEPTIONS, True, True), (EXCEPTIONS, False, False), (OPTED_OUT, True, False)],
+)
+def test_a_disabled_logger_is_named_if_it_hides_failures(app, tmp_path, monkeypatch, options, is_disabled, is_named):
+    app.task(send, shared=False)
+    monkeypatch.setattr(log, "disabled", is_disabled)
+
+    assert (log.name in describe_silent_loggers(app, Capture(tmp_path, "", options))) == is_named
 
 
 def test_a_recovery_reports_its_first_warning(run):
@@ -134,9 +180,9 @@ def test_the_last_error_with_an_exception_is_the_failure(run):
     assert failure.detail == {"logger": "mail", "message": "Gave up: slow", "first error": "Cache missed"}
 
 
-@pytest.mark.parametrize("fails_on_logged_error", [True, False])
-def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, fails_on_logged_error):
-    outcome = run(lambda: (report_failure("No recipient"), send()), fails_on_logged_error=fails_on_logged_error)
+@pytest.mark.parametrize("capture", [ANY_ERROR, EXCEPTIONS, OPTED_OUT, Options()])
+def test_a_reported_failure_needs_no_option_and_beats_a_logged_error(run, capture):
+    outcome = run(lambda: (report_failure("No recipient"), send()), capture=capture)
 
     assert (outcome.reason, outcome.failure.message) == ("failure_reported", "ReportedFailure: No recipient")
 
@@ -161,7 +207,7 @@ def test_arguments_are_formatted_only_for_a_letter_and_may_be_unprintable(run):
     def task():
         log.error("Cannot mail %s", Unprintable())
 
-    assert (run(task, fails_on_logged_error=False), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
+    assert (run(task, capture=Options()), calls) == (Outcome("SUCCESS", has_logged_error=True), [])
     assert run(task).failure.message.startswith("LoggedError: Cannot mail %s <unprintable")
 
 
@@ -235,7 +281,7 @@ def test_errors_of_coroutines_and_eager_subtasks_are_the_tasks(run, app):
         app.task(send, shared=False).apply,
         app.task(connect, shared=False).apply,
     ):
-        assert run(task).failure.message == "ConnectionError: SMTP is down"
+        assert run(task, capture=EXCEPTIONS).failure.message == "ConnectionError: SMTP is down"
 
 
 def test_a_neighbour_is_not_blamed(run):
@@ -261,11 +307,11 @@ def ignore():
 def test_ignore_does_not_hide_the_error(run):
     assert run(ignore).reason == "error_logged"
     assert not run(ignore).has_returned  # So its recovery continues the workflow.
-    assert run(ignore, fails_on_logged_error=False) == Outcome("IGNORED")
+    assert run(ignore, capture=Options()) == Outcome("IGNORED")
 
 
 def test_a_recovery_that_logs_is_not_a_success_even_without_the_option(run):
-    outcome = run(send, fails_on_logged_error=False, recovery=Recovery("token", "id"))
+    outcome = run(send, capture=Options(), recovery=Recovery("token", "id"))
 
     assert (outcome.reason, outcome.has_returned) == ("recovery_logged_error", True)
 
