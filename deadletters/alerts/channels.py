@@ -18,6 +18,8 @@ from queues.transports.base import OutgoingMessage
 
 DESTINATION_PREFIX = "alert:"
 TIMEOUT_SECONDS = 30
+MAX_ATTEMPTS = 400
+"""About a day with the default backoff. The notification then becomes a dead letter, and the next one is tried."""
 ACTOR = log.Actor(name="alerts")
 DELIVERED = "alert_delivered"
 """The audit action for the first notification that a channel has accepted."""
@@ -68,6 +70,7 @@ class Notification:
     title: str
     body: str
     link: str = ""
+    is_success: bool = False
 
 
 def neutralize(text: str, *, keep_dots: bool = False) -> str:
@@ -93,8 +96,12 @@ def is_valid_url(url: str) -> bool:
 
 
 def enqueue(channel: str, notification: Notification) -> None:
-    """Store a notification in the outbox, in the current transaction. It is retried like any other message."""
-    publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=DESTINATION_PREFIX + channel)
+    """Store a notification in the outbox, in the current transaction.
+
+    Each channel is a stream. That keeps its notifications in order, and a channel that hangs occupies only one thread.
+    """
+    name = DESTINATION_PREFIX + channel
+    publish(ALERT_MESSAGE_TYPE, asdict(notification), destination=name, stream=name, max_attempts=MAX_ATTEMPTS)
 
 
 def send(channel: str, notification: Notification) -> None:
@@ -117,7 +124,7 @@ def send(channel: str, notification: Notification) -> None:
         title=neutralize(notification.title, keep_dots=keep_dots),
         body=f"{neutralize(notification.body, keep_dots=keep_dots)}\n{notification.link}".strip(),
         body_format=NotifyFormat.TEXT,
-        notify_type=NotifyType.FAILURE,
+        notify_type=NotifyType.SUCCESS if notification.is_success else NotifyType.FAILURE,
         **options,
     )
     if not result:
