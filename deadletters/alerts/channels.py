@@ -3,7 +3,8 @@
 import json
 import logging
 import re
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
+from datetime import timedelta
 from inspect import signature
 from typing import Any, ClassVar
 
@@ -14,12 +15,15 @@ from deadletters.audit import log
 from deadletters.conf import conf
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE, AlertRule
 from queues import publish
+from queues.core.exceptions import Unpublishable
 from queues.transports.base import OutgoingMessage
 
 DESTINATION_PREFIX = "alert:"
 TIMEOUT_SECONDS = 30
 MAX_ATTEMPTS = 400
 """About a day with the default backoff. The notification then becomes a dead letter, and the next one is tried."""
+LINK_ONLY_AFTER = timedelta(minutes=2)
+"""If a notification is this old and still fails, its link is sent without the text."""
 ACTOR = log.Actor(name="alerts")
 DELIVERED = "alert_delivered"
 """The audit action for the first notification that a channel has accepted."""
@@ -143,4 +147,13 @@ class AlertTransport:
 
     def publish(self, message: OutgoingMessage) -> None:
         channel = (message.destination or "").removeprefix(DESTINATION_PREFIX)
-        send(channel, Notification(**json.loads(message.event_data)))
+        notification = Notification(**json.loads(message.event_data))
+        try:
+            send(channel, notification)
+        except AlertNotSent as error:
+            if message.waited < LINK_ONLY_AFTER:
+                raise
+            # Apprise does not say whether the channel is down or rejects this text. A rejected text must not block the
+            # later notifications. If the channel is down, this call raises too, and the notification is retried.
+            send(channel, replace(notification, title="Alert from Deadletters", body=""))
+            raise Unpublishable(f"The channel {channel!r} accepted only the link of the notification.") from error

@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
+from django.db import OperationalError, transaction
 from django.db.models import Exists, F, OuterRef, Q, Subquery, TextField, Value
 from django.db.models.functions import Cast, Concat
 
@@ -25,14 +26,18 @@ from deadletters.alerts.conditions import (
     matches_type,
 )
 from deadletters.conf import conf
+from deadletters.core.timeouts import is_timeout
 from deadletters.groups.queries.counts import count_by_group
 from deadletters.groups.queries.episodes import QUIET_DAY, Episode, find_active_letters, list_episodes
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.groups.queries.waits import GroupWait, count_waits
 from deadletters.lifecycle import UNRESOLVED
 from deadletters.models import Alert, AlertKind, AlertRule, FailureGroup, GroupAlias, GroupState
+from queues.logs import get_logger
 from queues.masking.text import mask_text
 from queues.store.controls import database_now
+
+log = get_logger(__name__)
 
 KINDS = (AlertKind.EPISODE, AlertKind.NEEDS_PERSON)
 KEY_PREFIX = "episode:"
@@ -40,8 +45,9 @@ CHECK_SECONDS = 20
 """After this time, a rule leaves its remaining groups to the next check."""
 LARGE_EPISODE = 10_000
 LARGE_PAUSE = timedelta(seconds=30)
-"""For each LARGE_EPISODE letters, an episode is left alone for this long, even if it changes."""
+"""The time between two reads of a large episode, per LARGE_EPISODE letters, even if its group changes."""
 IDLE_PAUSE = timedelta(minutes=15)
+"""The time between two reads of an unchanged episode that has only its end left to announce."""
 SAMPLE_SIZE = 50
 
 
@@ -61,14 +67,24 @@ def check_episodes(rule: AlertRule, now: datetime) -> list[Finding]:
     alerts = _load_alerts(rule, groups)
     findings: list[Finding] = []
     for group in groups:
-        findings += GroupCheck(rule=rule, group=group, alert=alerts[group.pk], now=database_now()).run()
+        alert = alerts[group.pk]
+        try:
+            with transaction.atomic():
+                findings += GroupCheck(rule=rule, group=group, alert=alert, now=database_now()).run()
+        except OperationalError as error:
+            if not is_timeout(error):
+                raise
+            # One slow group must not silence the rule. The next check tries it again, after the groups that waited.
+            log.error("alert_group_timed_out", rule_id=rule.pk, group_id=str(group.pk))
+            values = {"due_at": database_now(), "group_changed_at": group.changed_at}
+            rule.alerts.update_or_create(key=alert.key, defaults=values, create_defaults=values | {"last_seen_at": now})
         if time.monotonic() >= deadline:
             break
     return findings
 
 
 def find_covered(rule: AlertRule, findings: Mapping[str, Finding]) -> tuple[set[str], set[str]]:
-    """Compare the findings of a rule for new groups or regressions with the episodes that its channel is told of.
+    """Find the new groups or regressions that an Episode rule announces to the same channel.
 
     Returns:
         The keys of the findings that were announced as the start of an episode, and of those that may yet be.
@@ -145,7 +161,10 @@ class GroupCheck:
         return findings
 
     def get_due_time(self, episode: Episode) -> datetime:
-        """A mute can end, and a letter can come to need a person, without any change to the group's counts."""
+        """Return when to read an open episode again, even if its group does not change.
+
+        A mute can end, and a letter can come to need a person, without any change to the group's counts.
+        """
         alert = self.alert
         if alert.letters and alert.letters >= LARGE_EPISODE:
             return self.now + alert.letters // LARGE_EPISODE * LARGE_PAUSE
@@ -180,7 +199,7 @@ class GroupCheck:
         waits = [] if alert.needed_person_at else self.list_person_waits(episode)
         if is_start or waits:
             started_at = alert.started_at = alert.started_at or episode.started_at
-            start = self.name_start()
+            start = self.get_start_label()
             count = f"at least {episode.letters:,}" if episode.is_partial else f"{episode.letters:,}"
             lines = [*_explain(waits), f"Letters since {_format_time(started_at)}: {count}."]
             if waits:
@@ -226,12 +245,12 @@ class GroupCheck:
             label = "Quiet but unfinished"
         is_success = label == "Finished" and episode.recovered == episode.letters
         if episode.failed_at and not alert.failed_at:
-            label = f"{self.name_start()}, now {label.lower()}"
+            label = f"{self.get_start_label()}, now {label.lower()}"
             alert.announced_at = self.now
         yield replace(self.describe(episode, label, lines), counts=counts, is_success=is_success)
 
     def list_person_waits(self, episode: Episode) -> list[GroupWait]:
-        """Return why letters need a person. Those that an earlier episode has left are not news."""
+        """Return why letters need a person. Letters that are left over from earlier episodes are ignored."""
         if not episode.unfinished and not episode.is_partial:
             return []
         rule, group_id = self.rule, self.group.pk
@@ -248,7 +267,7 @@ class GroupCheck:
         by_status = counts.by_source.get(self.rule.source, {}) if self.rule.source else counts.by_status
         return sum(by_status.get(status, 0) for status in UNRESOLVED)
 
-    def name_start(self) -> str:
+    def get_start_label(self) -> str:
         group: FailureGroup = self.group
         if group.state_at <= (self.alert.announced_at or self.since):
             return "Failing"

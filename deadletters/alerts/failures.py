@@ -1,4 +1,4 @@
-"""Find the channels that do not accept notifications. A failing one waits in the outbox, and then becomes a letter."""
+"""Find the channels that do not accept notifications. A failed notification is in the outbox, or is a letter."""
 
 from datetime import datetime
 from typing import NamedTuple

@@ -45,7 +45,7 @@ class AlertRule(models.Model):
         validators=[MinValueValidator(1), MaxValueValidator(100_000)],
         help_text=_("For a spike, the number of letters of one group within the window."),
     )
-    channel_worked_at = models.DateTimeField(null=True, editable=False)  # It last accepted any notification.
+    channel_worked_at = models.DateTimeField(null=True, editable=False)  # When the channel last accepted an alert.
     is_enabled = models.BooleanField("enabled", default=True)
     created_at = models.DateTimeField(db_default=Now(), editable=False)
 

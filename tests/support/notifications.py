@@ -16,15 +16,19 @@ from tests.support.launcher import get_free_port
 
 @contextmanager
 def receive_webhooks() -> Iterator[tuple[str, list[dict[str, Any]]]]:
-    """Yield an Apprise URL and the JSON bodies that were posted to it. Append "/broken" to the URL for a 500."""
+    """Yield an Apprise URL and the JSON bodies that were posted to it.
+
+    The server responds with a 500 if "/broken" is appended to the URL, or if the title is "Rejected".
+    """
     received = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            if "broken" not in self.path:
+            is_rejected = "broken" in self.path or body.get("title") == "Rejected"
+            if not is_rejected:
                 received.append(body)
-            self.send_response(500 if "broken" in self.path else 200)
+            self.send_response(500 if is_rejected else 200)
             self.end_headers()
             self.wfile.write(b"ok")  # Slack confirms a message with this body.
 

@@ -27,7 +27,7 @@ MAX_EARLIER_LETTERS = 10_000
 MIN_LETTERS = 1_000
 """Replaces both limits if the database is too slow for them."""
 
-# A failure counts from its import. A failed probe changes that time too, but is not a new failure.
+# A failure counts from its import. Only the first import is used, because a failed probe also sets imported_at.
 _FAILED_AT = """greatest(l.dead_lettered_at,
     CASE WHEN l.occurrence_count = 1 THEN (l.origin ->> 'imported_at')::timestamptz END)"""
 _ACTIVE_AT = f"greatest({_FAILED_AT}, l.last_recovery_at)"

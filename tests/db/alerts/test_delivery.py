@@ -2,12 +2,14 @@
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import pytest
 from django.db.models.functions import Now
 
 from deadletters.alerts import channels
 from deadletters.letters.services import recover
+from deadletters.models import DeadLetter
 from queues.db import execute
 from queues.models import OutboxMessage
 from tests.support.budgets import AMPLE_SECONDS
@@ -39,6 +41,7 @@ def test_notifications_outlast_a_night_and_keep_their_order(settings):
         notify("Start")
         drain("wh_outbox")
         assert OutboxMessage.objects.exclude(error=None).update(attempts=12 * 24)  # At least twelve hours.
+        OutboxMessage.objects.update(created_at=Now() - timedelta(hours=12))
         retry_now()
 
         use_channel(settings, url)
@@ -47,6 +50,22 @@ def test_notifications_outlast_a_night_and_keep_their_order(settings):
         retry_now()
 
     assert [(webhook["title"], webhook["type"]) for webhook in received] == [("Start", "failure"), ("End", "success")]
+
+
+@pytest.mark.django_db
+def test_rejected_notification_is_replaced_by_its_link_and_does_not_block_the_next(settings):
+    with receive_webhooks() as (url, received):
+        use_channel(settings, url)
+        notify("Rejected", link="https://shop.example/group")
+        notify("Next")
+        drain("wh_outbox")
+        assert received == []
+
+        OutboxMessage.objects.update(created_at=Now() - timedelta(minutes=5))
+        retry_now()
+
+    assert [webhook["message"] for webhook in received] == ["https://shop.example/group", "Text"]
+    assert DeadLetter.objects.get().destination == "alert:chat"
 
 
 @pytest.mark.slow

@@ -317,6 +317,25 @@ def test_group_that_is_too_slow_to_read_is_announced_from_fewer_letters(monkeypa
     assert check_labels() == ["New error"]
 
 
+def test_group_that_times_out_does_not_silence_the_others(orders, monkeypatch):
+    def fetch_others(sql, params):
+        if isinstance(params, dict) and params["group_id"] == slow_group.pk:
+            execute("DO $$ BEGIN RAISE query_canceled; END $$")
+        return fetch_all(sql, params)
+
+    AlertRule.objects.exclude(kind=AlertKind.EPISODE).delete()
+    dead_letter_messages(1)
+    update_groups()
+    slow_group = FailureGroup.objects.get()
+    orders.error = KeyError
+    dead_letter_messages(1)
+    with monkeypatch.context() as patch:
+        patch.setattr("deadletters.groups.queries.episodes.fetch_all", fetch_others)
+        assert [notification.title for notification in check()] == ["New error: KeyError in test.N"]
+
+    assert [notification.title for notification in check()] == ["New error: ValueError in test.N"]
+
+
 def create_groups(count):
     values = {"source_table": "wh_inbox", "message_type": "shop.Pay", "generation": "b1", "cause": "terminal"}
     values |= {"envelope": {}, "failure_reason": 99, "attempts_when_dlq": 1, "error_fingerprint_version": 9}
