@@ -187,7 +187,7 @@ class Decision(StrEnum):
     AWAITS_BUILD = (
         "awaits_build",
         _("This failure is marked as fixed in a future build, or muted until that build."),
-        _("Automatic retries wait until the build is deployed."),
+        _("Automatic retries wait until you deploy a build with exactly that name."),
     )
     AWAITS_GROUP = (
         "awaits_group",
@@ -197,7 +197,7 @@ class Decision(StrEnum):
     AWAITS_HANDLER = (
         "awaits_handler",
         _("No worker had a handler for this message type."),
-        _("An automatic retry starts when a worker has one."),
+        _("An automatic retry starts when you deploy a worker that has one."),
     )
 
     # Open, and left to a person.
@@ -303,7 +303,10 @@ AUTOMATIC_DECISIONS = (
     *(Decision.AWAITS_BUILD, Decision.AWAITS_GROUP, Decision.AWAITS_HANDLER),
     *(Decision.AWAITS_ETA, Decision.QUEUED, Decision.SENT, Decision.DELAYED, Decision.RETRYING),
 )
-"""The waits that end without a person. So does `IN_FLIGHT`, if the letter has a time for its retry."""
+"""The waits that end without a person. So does `IN_FLIGHT`, if the letter has a time for its retry.
+
+A wait for a deploy counts only until `policies.waits.MAX_DEPLOY_WAIT` has passed.
+"""
 
 SET_ASIDE_DECISIONS = (Decision.MUTED, Decision.HELD, Decision.GROUP_HELD, Decision.GIVEN_UP, Decision.INACTIVE)
 """The decisions for which nobody has to act, although nothing is sent. A decision in neither list needs a person."""

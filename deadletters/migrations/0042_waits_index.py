@@ -30,4 +30,13 @@ class Migration(migrations.Migration):
                 name="wh_dead_letters_waits",
             ),
         ),
+        migrations.AddIndex(
+            model_name="deadletter",
+            index=models.Index(
+                condition=models.Q(("given_up_at__isnull", False), ("recovery_status", 4)),
+                fields=["-given_up_at"],
+                include=("source_table", "dead_lettered_at"),
+                name="wh_dead_letters_given_up",
+            ),
+        ),
     ]

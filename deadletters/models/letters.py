@@ -340,6 +340,13 @@ class DeadLetter(models.Model):
                 fields=["next_recovery_at", "dead_letter_id"],
                 condition=Q(recovery_status=RecoveryStatus.PENDING, next_recovery_at__isnull=False),
             ),
+            # For the overview's count of letters that were given up recently.
+            models.Index(
+                name="wh_dead_letters_given_up",
+                fields=["-given_up_at"],
+                include=["source_table", "dead_lettered_at"],
+                condition=Q(recovery_status=RecoveryStatus.PERMANENTLY_FAILED, given_up_at__isnull=False),
+            ),
             # For finding an edited letter by its original message id.
             models.Index(
                 name="wh_dead_letters_by_original_id",

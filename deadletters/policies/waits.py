@@ -1,7 +1,7 @@
 """Say why letters wait, and whether they need a person. Pages and alerts all follow `list_waits`."""
 
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
@@ -12,11 +12,15 @@ from deadletters.models.groups import UNTIL_UNMUTED
 from deadletters.policies import breaker
 from queues.db import Row, fetch_all, uuid_array
 
+MAX_DEPLOY_WAIT = timedelta(days=1)
+"""A wait for a handler or a fix needs a person after this time. A later deploy still retries the letter."""
+
 _SCHEDULED = (Decision.SCHEDULED, Decision.DUE)
 
 _WAITS_SQL = """
 SELECT d.dead_letter_id, d.decision, d.waits_until, d.policy_id, l.source_table AS source, l.next_recovery_at,
        (SELECT name FROM deadletters_recovery_policies WHERE id = d.policy_id) AS policy_name,
+       l.dead_lettered_at, CASE g.state WHEN 'fixed' THEN g.state_at END AS fixed_at,
        r.run_id, r.state AS run_state, r.pause_reason,
        r.kind = 'schedule' AND r.waiting_since IS NOT NULL AS is_policy_probing,
        CASE WHEN r.starts_at > %(now)s THEN r.starts_at
@@ -71,7 +75,7 @@ def list_waits(ids: Sequence[UUID], *, now: datetime) -> list[Wait]:
         suspended_until = suspensions.get(row.source) or suspensions.get(None)  # Old runs name no source.
         decision, until = _correct_decision(row, is_enabled=is_enabled, suspended_until=suspended_until)
         is_set_aside = _is_set_aside(row, decision)
-        ends_by_itself = decision in AUTOMATIC_DECISIONS or (decision is Decision.IN_FLIGHT and _needs_schedule(row))
+        ends_by_itself = _ends_by_itself(row, decision, now)
         waits.append(
             Wait(
                 letter_id=row.dead_letter_id,
@@ -114,6 +118,16 @@ def _correct_decision(
         if suspended_until and suspended_until > row.next_recovery_at:
             return Decision.SUSPENDED, suspended_until
     return Decision(row.decision), row.waits_until
+
+
+def _ends_by_itself(row: Row, decision: Decision, now: datetime) -> bool:
+    if decision is Decision.IN_FLIGHT:
+        return _needs_schedule(row)
+    if decision is Decision.AWAITS_HANDLER:
+        return bool(now - row.dead_lettered_at < MAX_DEPLOY_WAIT)
+    if decision is Decision.AWAITS_BUILD and row.fixed_at:
+        return bool(now - row.fixed_at < MAX_DEPLOY_WAIT)
+    return decision in AUTOMATIC_DECISIONS
 
 
 def _is_set_aside(row: Row, decision: Decision) -> bool:

@@ -10,7 +10,7 @@ from uuid import UUID
 from deadletters.display import visits
 from deadletters.groups.queries import counts, lookup, sources
 from deadletters.groups.queries.waits import GroupWait, count_waits
-from deadletters.lifecycle import HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED, Decision
+from deadletters.lifecycle import GIVEN_UP, HELD, OPEN, RECOVERED, RECOVERING, REDELIVERED, UNRESOLVED, Decision
 from deadletters.models import Disposition, FailureGroup
 from queues.db import fetch_all
 
@@ -19,7 +19,7 @@ MAX_GROUPS = 200
 TOP_GROUPS = 5
 RECENT_PERIOD = timedelta(hours=24)
 MAX_RECOVERIES = 10_000
-"""The number of latest recoveries among which the successful ones are counted."""
+"""The number of latest recoveries among which the successful ones are counted. It also limits given-up letters."""
 
 _UNFINISHED_SQL = f"""
 SELECT g.group_id
@@ -49,8 +49,14 @@ WITH ended AS MATERIALIZED (
         ON f.fingerprint = l.error_fingerprint AND f.version = l.error_fingerprint_version
      WHERE l.recovery_status IN ({RECOVERED}, {REDELIVERED}) AND %(source)s IN ('', l.source_table)
      GROUP BY 1
+), given_up AS (
+    SELECT count(*) AS given_up_scanned, count(*) FILTER (WHERE is_of_source) AS given_up,
+           min(dead_lettered_at) FILTER (WHERE is_of_source) AS given_up_failed_since
+      FROM (SELECT dead_lettered_at, %(source)s IN ('', source_table) AS is_of_source FROM wh_dead_letters
+             WHERE recovery_status = {GIVEN_UP} AND given_up_at >= %(since)s
+             ORDER BY given_up_at DESC LIMIT %(limit)s) l
 )
-SELECT * FROM (SELECT count(*) AS scanned FROM ended) s LEFT JOIN by_group ON true
+SELECT * FROM (SELECT count(*) AS scanned FROM ended) s CROSS JOIN given_up LEFT JOIN by_group ON true
  ORDER BY recovered + redelivered DESC, group_id
 """  # noqa: S608 - built from constants
 
@@ -185,17 +191,24 @@ class RecoveredGroup(NamedTuple):
 
 
 class Recoveries(NamedTuple):
-    """The totals of all groups, and the largest groups. `is_partial` if `MAX_RECOVERIES` was reached."""
+    """The totals of all groups, and the largest groups. `is_partial` if `MAX_RECOVERIES` was reached.
+
+    Attributes:
+        given_up: The letters given up within `RECENT_PERIOD`. The first of them failed at `given_up_failed_since`.
+    """
 
     recovered: int
     redelivered: int
     rows: Sequence[RecoveredGroup]
     other_groups: int
     is_partial: bool
+    given_up: int
+    given_up_failed_since: datetime | None
+    is_given_up_partial: bool
 
 
 def get_recoveries(*, now: datetime, source: str | None = None) -> Recoveries:
-    """Count the letters whose recovery succeeded within `RECENT_PERIOD`, unless they have been reopened since."""
+    """Count the letters recovered or given up within `RECENT_PERIOD`, unless they have been reopened since."""
     found = fetch_all(_RECOVERED_SQL, {"source": source or "", "since": now - RECENT_PERIOD, "limit": MAX_RECOVERIES})
     rows = [row for row in found if row.group_id]
     groups = FailureGroup.objects.in_bulk([row.group_id for row in rows[:TOP_GROUPS]])
@@ -209,4 +222,7 @@ def get_recoveries(*, now: datetime, source: str | None = None) -> Recoveries:
         ],
         other_groups=len(rows) - len(groups),
         is_partial=found[0].scanned == MAX_RECOVERIES,
+        given_up=found[0].given_up,
+        given_up_failed_since=found[0].given_up_failed_since,
+        is_given_up_partial=found[0].given_up_scanned == MAX_RECOVERIES,
     )

@@ -92,7 +92,7 @@ def get_summary(*, now: datetime, source: str | None = None) -> Summary:
     # Skipped and withdrawn recoveries did not finish, and nobody knows whether redelivered ones succeeded.
     no_results = (RecoveryOutcome.SKIPPED, RecoveryOutcome.WITHDRAWN, RecoveryOutcome.REDELIVERED)
     without_result = sum(outcomes[outcome] for outcome in no_results)
-    rows = get_sources(now, only=source)
+    rows = get_sources(now, only=source, counts=by_source)
     own = rows[0].summary if source and rows else None
     if own:
         workers: dict[str, Any] = {"alive": own.live, "newest": own.last_seen_at}

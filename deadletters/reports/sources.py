@@ -1,6 +1,6 @@
 """The state of each source, for the Sources page."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -136,15 +136,19 @@ class SourceRow:
         return "warning" if has_problem else "ok"
 
 
-def get_sources(now: datetime, only: str | None = None) -> list[SourceRow]:
+def get_sources(
+    now: datetime, only: str | None = None, *, counts: defaultdict[str, Counter[int]] | None = None
+) -> list[SourceRow]:
     """Return the configured connectors, the remote sources, and any other sources that have imported letters.
 
     The number of queries does not depend on the number of sources. With `only`, return only the source of that name.
+    `counts` is the result of `count_by_source`, if the caller has it.
     """
     connectors = load_all_connectors()
     states = {state.name: state for state in ConnectorState.objects.defer("cursor").order_by("name")}
     names = [name for name in {**connectors, **states} if only in (None, name)]
-    counts = count_by_source(source_table__in=names)
+    if counts is None:
+        counts = count_by_source(source_table__in=names)
     with_workers = [name for name in names if has_workers(connectors.get(name))]
     summaries, workers = summarize_workers(), list_workers(with_workers)
     unclaimed = _count_unclaimed(only)

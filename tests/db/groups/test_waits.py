@@ -134,6 +134,28 @@ def test_letter_waits_for_a_fix_only_if_its_build_will_retry_it(fields, expected
     assert classify() == expected
 
 
+@pytest.mark.parametrize("cause", ["terminal", "attempts_exhausted"])
+def test_fix_needs_a_person_a_day_after_it_was_marked_unless_the_group_is_muted(cause):
+    create_letter(cause=cause, dead_lettered_at=NOON - timedelta(days=7))
+    mark_fixed()
+    FailureGroup.objects.update(state_at=NOON)
+    assert classify(now=NOON + timedelta(hours=23)) == {"awaits_build": AUTOMATIC}
+    assert classify(now=NOON + timedelta(hours=24)) == {"awaits_build": PERSON}
+
+    FailureGroup.objects.update(muted_until_generation="next")
+    assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
+
+
+def test_missing_handler_needs_a_person_a_day_after_the_failure_unless_the_group_is_muted():
+    create_letter(cause="no_handler", dead_lettered_at=NOON)
+    refingerprint.update_groups()
+    assert classify(now=NOON + timedelta(hours=23)) == {"awaits_handler": AUTOMATIC}
+    assert classify(now=NOON + timedelta(hours=24)) == {"awaits_handler": PERSON}
+
+    FailureGroup.objects.update(muted_until=TOMORROW)
+    assert list(classify(now=NOON + timedelta(hours=24)).values()) == [SET_ASIDE]
+
+
 def test_letter_needs_a_person_again_if_the_fix_is_a_build_of_another_source():
     worker = RemoteWorker()
     worker.beat()

@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from deadletters.groups import refingerprint, rollup
-from deadletters.models import Generation, ItemState, Occurrence, OperatorAction, RecoveryStatus, RunState
+from deadletters.models import DeadLetter, Generation, ItemState, Occurrence, OperatorAction, RecoveryStatus, RunState
 from deadletters.reports import overview as queries
 from deadletters.web import overview
 from queues.models import ServiceInstance, SourcePause
@@ -222,3 +222,19 @@ def test_hostile_text_is_escaped_and_masked(page, name):
 
     assert not select(response, "script")
     assert "hunter2" not in get_text(response)
+
+
+@pytest.mark.parametrize(("params", "expected"), [({}, 2), ({"source": "inbox"}, 1)])
+def test_recovered_section_links_to_letters_given_up_within_a_day(page, params, expected):
+    earlier, reopened = create_letter_aged(9_000), create_letter_aged(5)
+    create_letter_aged(3_000, source_table="wh_inbox")
+    create_letter_aged(5, source_table="wh_outbox")
+    assert not select(get_section(page, "recovered", **params), "#given-up")
+    DeadLetter.objects.update(recovery_status=RecoveryStatus.PERMANENTLY_FAILED)
+    DeadLetter.objects.filter(pk=earlier.pk).update(given_up_at=timezone.now() - timedelta(hours=25))
+    DeadLetter.objects.filter(pk=reopened.pk).update(recovery_status=RecoveryStatus.PENDING)
+
+    link = select_one(get_section(page, "recovered", **params), "#given-up a")
+
+    assert get_section_value(page, "recovered", **params).given_up == expected
+    assert count_listed_letters(page, link.get("href")) == expected
