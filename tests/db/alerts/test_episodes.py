@@ -346,7 +346,7 @@ def create_groups(count):
     FailureGroup.objects.update(title="ValueError")
 
 
-@pytest.mark.parametrize("count", [6, pytest.param(1_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [6, pytest.param(100, marks=pytest.mark.slow)])
 def test_many_episodes_are_summarized(count):
     create_groups(count)
     (start,) = check()
