@@ -17,7 +17,7 @@ _RULES = [
         # Pydantic
         r"\A\d+ validation errors? for (?!(?:RootModel\[)?dict\[).*\n(?P<path>\S.*)\n  (?P<problem>[^\[\n]*)",
         # Django, Django REST framework and marshmallow
-        r"\A(?P<path>(?:(?:\[(?:\{\}, )*+)?\{(?:'[^']*'|\d+): )++)(?P<problem>[^\]]*)",
+        r"\A(?P<path>(?>(?:\[(?>\{\}, )*+)?\{(?:'[^']*'|\d+): )++)(?P<problem>[^\]]*)",
         r"\A'(?P<path>[^']*)' is a (?P<problem>required) property",  # jsonschema
         r"\nFailed validating '(?P<problem>\w+)' in schema(?:\['items'\])?\['properties'\](?P<path>\['\w+'\])",
         r"\AObject (?P<problem>missing) required field `(?P<path>\w+)`",  # msgspec
