@@ -47,6 +47,16 @@ class Night:
             self.deployment.call("send_task", task, name, {"args": [self.port, f"{name}@shop.example"]})
             self.sent.append(name)
 
+    def wait_for_deliveries(self, event):
+        """Wait for an event of each task's last delivery. At a warm shutdown, Celery can run a task and requeue it."""
+
+        def has_happened():
+            records = self.deployment.ledger.read()
+            latest = {record["id"]: record["event"] for record in records if record["event"] in ("received", event)}
+            return all(latest.get(name) == event for name in self.sent)
+
+        eventually(has_happened, f"every task is {event}")
+
     def settle(self):
         eventually(lambda: DeadLetter.objects.count() == len(self.sent), "every task has a letter")
         eventually(run_periodic_work, "every recovery has an outcome")
@@ -59,10 +69,7 @@ class Night:
             pass_time(timedelta(minutes=1))
             run_periodic_work()
             with server.accept()[0], server.accept()[0]:
-                eventually(
-                    lambda: self.deployment.count("acknowledged") == self.deployment.count("started"),
-                    "the broker no longer has the tasks",
-                )
+                self.wait_for_deliveries("acknowledged")
                 self.deployment.kill_worker()
         self.deployment.restart_worker()
 
@@ -121,6 +128,8 @@ def test_two_outages_are_announced_and_finished_without_a_person(night):
     assert night.take_notifications(1) == [("Failing", MAIL_TASK)]
     night.send(MAIL_TASK, "finn", "gus")
     night.deployment.upgrade(DEADLETTERS_BUILD="2.0")
+    night.wait_for_deliveries("acknowledged")
+    night.wait_for_deliveries("finished")
     night.settle()
     night.kill_worker_before_it_sends("hana")
     night.settle()
