@@ -135,6 +135,7 @@ def test_each_linked_task_needs_its_own_declaration(worker):
 
 
 @pytest.mark.parametrize("waits_for_canary", [True, False])
+@pytest.mark.slow
 def test_letter_is_repeated_ten_times_at_doubling_intervals(worker, waits_for_canary, monkeypatch):
     monkeypatch.setattr("deadletters.policies.breaker.BREAKER_SCANS", 100)  # The clock of the scans does not move.
     declare(waits_for_canary=waits_for_canary, max_recoveries=100, exhausted_action="give_up")
@@ -172,6 +173,7 @@ def test_only_a_person_can_send_a_letter_after_its_last_repeat(worker):
 
 
 @pytest.mark.parametrize("is_acknowledged_late", [False, True])
+@pytest.mark.slow
 def test_letters_finish_once_each_after_an_outage(worker, is_acknowledged_late):
     declare()
     worker.send(*(failure(**describe(task_id, LOGGED)) for task_id in "abcd"))
@@ -277,6 +279,7 @@ def test_letter_without_an_outcome_does_not_hold_up_the_failed_letters_of_its_ru
     assert sorted(sent) == sorted([killed["id"], failed["id"]])
 
 
+@pytest.mark.slow
 def test_killed_worker_does_not_stop_the_run_of_a_policy(worker):
     declare()
     worker.send(*(failure(**describe(str(number), LOGGED)) for number in range(30)))

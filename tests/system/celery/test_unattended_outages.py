@@ -18,7 +18,7 @@ from tests.support.waiting import create_waiting_policy, pass_time
 from tests.support.workers import TIMEOUT, eventually
 from tests.system.celery.setups import Setup
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 MAIL_TASK, PAYMENT_TASK = "send_receipt", "charge_card"
 MINUTES_TO_FINISH = 5

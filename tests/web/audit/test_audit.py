@@ -143,7 +143,7 @@ def test_secrets_are_masked(page):
     response = page.get(URL)
 
     assert b"hidden-" not in response.content
-    assert "Bonn" in get_text(response, "main details:not([open])")
+    assert "Bonn" in get_text(response, "main table details:not([open])")
 
 
 @pytest.mark.slow
