@@ -351,7 +351,7 @@ def describe_group(
     listed = ", ".join(map(mask_text, names[:MAX_NAMES])) + (" and other types" if names[MAX_NAMES:] else "")
     return Finding(
         key=str(group.pk),
-        summary=f"{label}: {described(group).title} in {listed}",
+        summary=f"{label}: {described(group).title.removesuffix('.')} in {listed}",
         detail=group.sample_message,
         path=add_source(group.get_absolute_url(), rule),
         sources=sorted(set(source_tables)),
