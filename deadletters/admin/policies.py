@@ -224,8 +224,8 @@ class PolicyForm(OptimisticLockForm):
                 " accepted a payment. If unchecked, matching letters stay open until they are recovered manually."
             ),
             "is_safe_to_repeat": (
-                "Check this only if the task is idempotent even when two copies run at once. Its automatic policies"
-                " then also cover logged errors and redeliveries, and this one covers killed workers. It needs one"
+                "Check this only if the task is idempotent even when two copies run at once. The task is then also"
+                " recovered after a logged error, a redelivery or a killed worker. This needs one"
                 f" connector or remote source, and an exact task name. {REPEAT_LIMIT}"
             ),
             "waits_for_canary": (

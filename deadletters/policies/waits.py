@@ -24,7 +24,9 @@ SELECT d.dead_letter_id, d.decision, d.waits_until, d.policy_id, l.source_table 
        r.run_id, r.state AS run_state, r.pause_reason,
        r.kind = 'schedule' AND r.waiting_since IS NOT NULL AS is_policy_probing,
        CASE WHEN r.starts_at > %(now)s THEN r.starts_at
-            WHEN r.waiting_since IS NOT NULL AND r.next_probe_at > %(now)s THEN r.next_probe_at END AS run_sends_at,
+            WHEN r.waiting_since IS NOT NULL AND r.next_probe_at > %(now)s
+                THEN greatest(r.next_probe_at, deadletters_get_next_repeat_at(l.repeat_count, l.last_recovery_at))
+       END AS run_sends_at,
        (l.muted_until > %(now)s
         OR l.muted_until_generation <> '' AND NOT deadletters_has_deployed(l.source_table, l.muted_until_generation)
         OR deadletters_is_muted(g.muted_until, g.muted_until_generation, g.muted_sources,

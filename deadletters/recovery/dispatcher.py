@@ -149,7 +149,7 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
     if plan.duplicates == Duplicates.NEWEST and (closed := duplicates.close_older(run)) != 0:
         return bool(closed)
 
-    if probes.has_error_returned(run, plan, counts):
+    if probes.should_wait_again(run, plan, counts):
         probes.begin_wait(run, plan)
         return True
     if reason := counts.get_stop_reason(run, plan):
@@ -157,10 +157,10 @@ def _step_running(run: RecoveryRun, plan: Plan, cache: CountCache) -> bool:
         log.warning("recovery_run_stopped", run_id=str(run.pk), reason=reason.value, failed=counts.failed)
         return True
     if not counts.waiting:
-        if counts.in_flight or counts.delayed:
-            return False
         if run.cleared_at and probes.return_failed_items(run, sent_before=run.cleared_at):
             return True  # They were still in flight when the error cleared.
+        if counts.in_flight or counts.delayed:
+            return False
         store.end_run(run.pk, RunState.FINISHED)
         log.info("recovery_run_finished", run_id=str(run.pk))
         return True

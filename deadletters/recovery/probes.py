@@ -150,11 +150,12 @@ def is_suspended(run: RecoveryRun) -> bool:
     return run.kind == RunKind.SCHEDULE and not is_recovery_enabled()
 
 
-def has_error_returned(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
+def should_wait_again(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool:
     """Return True if letters that failed with their old error reach the failure limit of a run that can wait.
 
     The limit is also applied to the latest outcomes alone. Otherwise the successes of a long run would hide the error.
     A policy also waits for its last few letters if the error is intermittent: a letter has returned and then succeeded.
+    It waits, too, if slow letters keep its run open, or if killed workers would stop it.
     """
     if not (run.wait_ends_at and plan.stop_failures and counts.failed):
         return False
@@ -172,11 +173,11 @@ def has_error_returned(run: RecoveryRun, plan: Plan, counts: ItemCounts) -> bool
     if latest.count(ItemState.FAILED_AGAIN) >= plan.stop_failures:
         return True
     would_stop = plan.should_stop(failed=counts.failed, completed=counts.completed, is_canary=False)
-    may_pass = Q(state=ItemState.FAILED_AGAIN)
+    is_transient = Q(state=ItemState.FAILED_AGAIN)
     if run.kind == RunKind.SCHEDULE:  # One killed worker can reach the limit. A probe shows whether that goes on.
         lost = DeadLetter.objects.filter(pk=OuterRef("dead_letter_id"), source_reason__in=LOST_WORKER_REASONS)
-        may_pass |= Q(Exists(lost), state=ItemState.FAILED_DIFFERENTLY)
-    return would_stop and 2 * outcomes.filter(may_pass).count() > counts.failed
+        is_transient |= Q(Exists(lost), state=ItemState.FAILED_DIFFERENTLY)
+    return would_stop and 2 * outcomes.filter(is_transient).count() > counts.failed
 
 
 def return_failed_items(run: RecoveryRun, *, sent_before: datetime) -> int:
@@ -260,7 +261,7 @@ def _send_probe(run: RecoveryRun, plan: Plan, now: datetime) -> bool:
     newest = run.items.filter(pk__in=_find_probes(run, 1, near=LAST_POSITION, prefer="newest"))
     since = max([run.waiting_since, *newest.values_list("created_at", flat=True)])
     next_probe_at = now + get_interval(now - since)
-    if not candidates:  # Every letter is behind one that is not in this run, and may yet be recovered.
+    if not candidates:  # Every letter waits for its next repeat, or behind a letter that is not in this run.
         store.update_run(run.pk, next_probe_at=next_probe_at)
         return False
     for item_id in candidates:

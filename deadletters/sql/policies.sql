@@ -266,7 +266,8 @@ BEGIN
                 OR l.cause = 'no_handler' AND p.is_opted_out IS NOT TRUE));
 END $$;
 
--- Returns true if an item has been sent by an unfinished run that waits for its canary. Takes no locks.
+-- Returns true if an item has been sent by an unfinished run that waits for its canary, unless the run has set it
+-- aside or, outside a probe, it has failed with another error. Takes no locks.
 CREATE FUNCTION deadletters_may_be_resent(p_item uuid) RETURNS boolean LANGUAGE plpgsql STABLE{{by_key}} AS $$
 BEGIN
     RETURN EXISTS (SELECT FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)

@@ -291,3 +291,30 @@ def test_killed_worker_does_not_stop_the_run_of_a_policy(worker):
     work(worker)
 
     assert DeadLetter.objects.filter(recovery_status=RECOVERED).count() == 30
+
+
+def test_waiting_letter_shows_the_time_of_its_own_repeat(worker):
+    declare()
+    worker.fail(**describe("a", LOGGED))
+    work(worker, LOGGED)
+
+    letter = DeadLetter.objects.get()
+
+    assert get_wait(letter, now=letter.last_recovery_at).until == letter.last_recovery_at + MINUTE
+
+
+def test_probe_that_fails_after_the_error_has_cleared_does_not_wait_for_a_slow_letter(worker):
+    declare()
+    worker.send(*(failure(**describe(task_id, LOGGED)) for task_id in "abc"))
+    run_schedule()
+    [overdue] = worker.claim()
+    worker.send(acknowledgement(overdue))
+    pass_time(11 * MINUTE)
+    settle()
+    report(worker, worker.claim())
+    [slow] = worker.claim()
+    worker.send(acknowledgement(slow))
+
+    worker.send(failure(token=overdue["token"], **describe(overdue["id"], LOGGED)))
+
+    assert work(worker) == [overdue["id"]]
