@@ -23,7 +23,7 @@ from deadletters.models import (
 )
 from deadletters.models.run_reasons import PauseReason
 from deadletters.recovery.queries.letter_waits import get_wait
-from queues.db import fetch_value
+from queues.db import execute, fetch_value
 from tests.db.recovery.test_scheduler_suspension import create_past_scan
 from tests.support.factories import NOON, create_letter, create_run
 from tests.support.protocol import RemoteWorker
@@ -219,6 +219,11 @@ def test_waits_are_filtered_by_source_and_prefix():
 
 def test_large_group_is_sampled_without_reading_its_letters():
     create_scheduled(60)
+    # The plan must depend neither on the statistics of earlier tests nor on the table being small.
+    execute("ANALYZE wh_dead_letters")
+    for method in ("seqscan", "bitmapscan", "sort"):
+        execute("SELECT set_config(%s, 'off', true)", [f"enable_{method}"])
+    execute("SET LOCAL jit = off")
     rows_read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'wh_dead_letters'"
     before = fetch_value(rows_read)
 
