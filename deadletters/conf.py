@@ -82,6 +82,9 @@ class Conf:
     base_url: str = ""
     """The scheme and host of the dashboard, such as "https://shop.example", for the links in notifications."""
 
+    web_threads: int = 4
+    """The threads of each web process."""
+
     proxy_count: int = 0
     """The number of trusted proxies that append to X-Forwarded-For. With 0, that header is ignored."""
 
@@ -91,6 +94,8 @@ class Conf:
     def __post_init__(self) -> None:
         if not isinstance(self.send_content_security_policy, bool):
             raise InvalidSetting("SEND_CONTENT_SECURITY_POLICY", self.send_content_security_policy, "True or False")
+        if type(self.web_threads) is not int or self.web_threads < 1:
+            raise InvalidSetting("WEB_THREADS", self.web_threads, "a positive integer")
         if type(self.proxy_count) is not int or not 0 <= self.proxy_count <= MAX_PROXIES:
             raise InvalidSetting("PROXY_COUNT", self.proxy_count, f"an integer from 0 to {MAX_PROXIES}")
         _check_alert_channels(self.alert_channels, self.base_url)

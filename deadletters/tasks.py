@@ -10,7 +10,7 @@ from django.db.models.functions import Now
 
 from deadletters.alerts.services import check_rules, get_check_interval
 from deadletters.connectors import Connector
-from deadletters.connectors.celery import running, task_counts, workers
+from deadletters.connectors.celery import reception, running, task_counts, workers
 from deadletters.connectors.importing import importer
 from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors
@@ -60,7 +60,7 @@ def list_work() -> list[periodic.Work]:
     """Return the periodic work. `run-scheduled` follows this order, so one pass can import and recover a letter."""
     return [
         *_list_imports(),
-        Work(name="find lost tasks", function=running.find_lost_tasks, seconds=running.CHECK_INTERVAL.seconds),
+        Work(name="find lost tasks", function=running.find_lost_tasks, seconds=reception.CHECK_INTERVAL.seconds),
         Work(name="apply subject rules", function=apply_subject_rules, is_needed=scan.is_needed, only_if_needed=True),
         Work(name="group letters", function=roll_up_counts, is_needed=_has_ungrouped, only_if_needed=True),
         Work(

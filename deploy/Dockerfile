@@ -11,6 +11,7 @@ RUN useradd --uid 10001 --create-home --home-dir /var/lib/deadletters deadletter
 COPY --from=build /opt/venv /opt/venv
 ENV PATH=/opt/venv/bin:$PATH
 ENV PYTHONUNBUFFERED=1
+ENV MALLOC_ARENA_MAX=2
 ENV DEADLETTERS_BIND=0.0.0.0
 ENV DEADLETTERS_DATA_DIR=/var/lib/deadletters
 ENV DEADLETTERS_JSON_LOGS=on

@@ -45,6 +45,7 @@ services:
   postgres:
     image: postgres:18
     restart: unless-stopped
+    command: [postgres, -c, max_connections=200]  # Leaves room for a second web server and a second worker.
     environment:
       POSTGRES_USER: deadletters
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it in deploy/.env}

@@ -48,6 +48,12 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The source {{ $labels.source }} has had no live worker for 15 minutes.
+      - alert: DeadlettersBehind
+        expr: max by (source) (deadletters_source_behind) == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The dashboard has been behind with the reports of {{ $labels.source }} for 10 minutes.
       - alert: DeadlettersRecordsDropped
         expr: max by (source) (deadletters_source_records{state="dropped"}) > 0
         labels: {severity: ticket}

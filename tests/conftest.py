@@ -12,6 +12,7 @@ from django.db import OperationalError, connection, transaction
 from django.test import TransactionTestCase
 from psycopg import errors
 
+from deadletters.connectors.celery import reachability, reception
 from queues import circuits
 from queues.core.registry import Registry, registry
 from tests.support.budgets import lift_budgets
@@ -74,10 +75,22 @@ def ample_budgets() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def no_route_to_test_client() -> Iterator[None]:
+    """Keep the periodic work from looking up the host name of Django's test client."""
+    find_problem = reachability.find_problem
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            reachability, "find_problem", lambda url: "no route" if "//testserver" in url else find_problem(url)
+        )
+        yield
+
+
 @pytest.fixture(autouse=True)
 def reset_process_state() -> None:
     """Forget earlier failures of destinations, which would suspend them, and restart the factories' clock."""
     circuits.reset()
+    reception.next_writes.clear()
     reset_clock()
 
 

@@ -34,7 +34,7 @@ from deadletters.core.rights import describe_sources
 from deadletters.groups.refingerprint import parse_errors
 from deadletters.models import DeadLetter, ExhaustedAction, LegalHold, RecoveryPolicy
 from deadletters.operations import pauses as pause_services
-from deadletters.payloads.secrets import hide_secrets
+from deadletters.payloads.page_errors import hide_in_letter_error
 from deadletters.policies.simulate import PolicyChange, Simulation, apply_change, simulate
 from deadletters.recovery import probes
 from queues.admin.base import MAX_LINE
@@ -299,7 +299,7 @@ class RecoveryPolicyAdmin(PrefilledAdmin):
         newest = letters[0]
         newest.refresh_from_db(fields=["error_class", "error_code"])
         names = (newest.error_class, newest.error_code)
-        is_usable = all(name is not None and mask_text(hide_secrets(newest.pk, name)) == name for name in names)
+        is_usable = all(name is not None and mask_text(hide_in_letter_error(newest.pk, name)) == name for name in names)
         return letters if is_usable else []
 
     def get_initial_for_letter(self, letter: DeadLetter) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 from functools import partial
 
-from django.db.models import BooleanField, F, Func, Q, QuerySet, Value
+from django.db.models import BooleanField, F, Func, Max, Q, QuerySet, Value
 from django.db.models.functions import Left
 
 from deadletters.core.labels import display_name
@@ -90,7 +90,9 @@ def _is_known_type(policy: RecoveryPolicy) -> bool:
     in_source = Q(source=policy.source) if policy.source else Q()
     counts = TaskCount.objects.filter(in_source, _matches_type("task", policy))
     names = set(counts.values_list("task", flat=True)[:SAMPLE_SIZE])
-    names.update(*SourceWorker.objects.filter(in_source).values_list("routes", flat=True).distinct()[:MAX_BUILDS])
+    variants = SourceWorker.objects.filter(in_source).values("routes_hash").annotate(newest=Max("pk"))
+    workers = SourceWorker.objects.filter(pk__in=variants.order_by("-newest").values("newest")[:MAX_BUILDS])
+    names.update(*workers.values_list("routes", flat=True))
     if policy.source in ("", *SOURCES):
         builds = Generation.objects.filter(source="").order_by("-last_seen_at")
         names.update(*builds.values_list("types", flat=True)[:MAX_BUILDS])

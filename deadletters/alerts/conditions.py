@@ -14,6 +14,7 @@ from django.db.models import (
     BooleanField,
     Count,
     Exists,
+    F,
     Func,
     Max,
     OuterRef,
@@ -25,6 +26,7 @@ from django.db.models import (
 from django.urls import reverse
 
 from deadletters.conf import conf
+from deadletters.connectors.celery.reception import get_heard_until
 from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.errors.fingerprints import VERSION
@@ -32,7 +34,7 @@ from deadletters.groups.queries import group_types, sources
 from deadletters.groups.queries.group_types import GroupType
 from deadletters.groups.queries.mutes import IsFullyMuted
 from deadletters.groups.queries.waits import count_waits
-from deadletters.letters.descriptions import described
+from deadletters.letters.descriptions import refresh
 from deadletters.letters.queries.sources import get_filter_value
 from deadletters.lifecycle import HOLD_REASONS
 from deadletters.models import (
@@ -45,6 +47,7 @@ from deadletters.models import (
     GroupCount,
     GroupFingerprint,
     GroupState,
+    Reception,
     RecoveryItem,
     RecoveryStatus,
     RemoteSource,
@@ -53,6 +56,7 @@ from deadletters.models import (
     SourceToken,
 )
 from deadletters.models.alerts import ALERT_MESSAGE_TYPE
+from deadletters.models.reception import DATABASE
 from deadletters.models.run_reasons import StopReason
 from queues.core.sources import BROKER, SOURCES
 from queues.masking.text import mask_text
@@ -224,7 +228,8 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         yield from find_silent_connectors(rule, now)
         return
     services = ServiceInstance.objects.values("service_name").annotate(last_seen_at=Max("last_heartbeat_at"))
-    for service in services.filter(last_seen_at__lt=now - timedelta(minutes=rule.minutes))[:MAX_FINDINGS]:
+    heard_until = get_heard_until(DATABASE, Reception.objects.in_bulk([DATABASE]), now)
+    for service in services.filter(last_seen_at__lt=heard_until - timedelta(minutes=rule.minutes))[:MAX_FINDINGS]:
         yield Finding(
             key=service["service_name"],
             summary=f"No worker of {service['service_name']} has reported for {rule.minutes:,} min",
@@ -235,7 +240,9 @@ def find_silent_workers(rule: AlertRule, now: datetime) -> Iterator[Finding]:
 def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
     silence, path = timedelta(minutes=rule.minutes), reverse("deadletters:source_list")
     states = ConnectorState.objects.filter(name__in=list(conf().connectors))
-    is_silent = Q(last_import_at__lt=now - silence) | Q(last_import_at=None, last_error_at__isnull=False)
+    receptions = Reception.objects.in_bulk()
+    import_cutoff = get_heard_until(DATABASE, receptions, now) - silence
+    is_silent = Q(last_import_at__lt=import_cutoff) | Q(last_import_at=None, last_error_at__isnull=False)
     errors = {state.name: state.last_error if state.is_failing else "" for state in states.filter(is_silent)}
     added_at = dict(RemoteSource.objects.values_list("name", "created_at"))
     summaries = summarize_workers()
@@ -246,22 +253,35 @@ def find_silent_connectors(rule: AlertRule, now: datetime) -> Iterator[Finding]:
         if rule.source not in ("", name):
             continue
         workers = summaries[name] if has_workers(connector) else None
+        heard_until = get_heard_until(name, receptions, now)
         # Nothing records when a connector was added to the settings.
-        is_overdue = added_at.get(name, rule.created_at) < now - max(silence, SETUP_TIME)
+        is_overdue = added_at.get(name, rule.created_at) < heard_until - max(silence, SETUP_TIME)
         if name in errors and (errors[name] or not workers):  # Idle workers send heartbeats, but import nothing.
             yield Finding(key=name, summary=f"The connector {name} is not importing", detail=errors[name], path=path)
-        elif workers and workers.last_seen_at and workers.last_seen_at < now - silence:
+        elif workers and not workers.live and workers.last_seen_at and workers.last_seen_at < heard_until - silence:
             yield Finding(key=name, summary=f"No worker of {name} has reported for {rule.minutes:,} min", path=path)
         elif workers and not workers.last_seen_at and is_overdue:
             yield Finding(key=name, summary=f"No worker of {name} has connected", path=path)
         elif name in locked_out:
             yield Finding(key=name, summary=f"A worker of {name} is using a token that has ended", path=path)
-        elif workers and workers.abandoned_at and workers.abandoned_at < now - silence:
+        elif workers and workers.abandoned_at and workers.abandoned_at < heard_until - silence:
             summary = f"A worker of {name} has gone with {workers.abandoned:,} records in its spool"
             yield Finding(key=f"{name}:abandoned", summary=summary, path=path)
         if workers and workers.dropped:
             summary = f"Workers of {name} have lost {workers.dropped:,} records"
             yield Finding(key=f"{name}:dropped:{workers.last_dropper_id}", summary=summary, path=path)
+    yield from _find_unheard_sources(rule)
+
+
+def _find_unheard_sources(rule: AlertRule) -> Iterator[Finding]:
+    failing = Reception.objects.filter(failed_at__gte=F("failing_since") + timedelta(minutes=rule.minutes))
+    for reception in failing.filter(source=rule.source) if rule.source else failing:
+        yield Finding(
+            key=f"{reception.source}:behind",
+            summary=f"The dashboard has been behind with {reception.source} for {rule.minutes:,} min",
+            detail="A web server is overloaded or does not answer. Failures wait in the workers' spools.",
+            path=reverse("deadletters:source_list"),
+        )
 
 
 CONDITIONS: Mapping[str, Callable[[AlertRule, datetime], Iterator[Finding]]] = {
@@ -347,11 +367,12 @@ def describe_group(
     rule: AlertRule, group: FailureGroup, label: str, *, names: Sequence[str], source_tables: Sequence[str]
 ) -> Finding:
     """Return a finding about a group's letters of these types. Erasure looks for the title between ": " and " in "."""
+    refresh(group)  # Unlike a page, a notification cannot be reloaded once the group has been indexed.
     names = list(dict.fromkeys(names))
     listed = ", ".join(map(mask_text, names[:MAX_NAMES])) + (" and other types" if names[MAX_NAMES:] else "")
     return Finding(
         key=str(group.pk),
-        summary=f"{label}: {described(group).title.removesuffix('.')} in {listed}",
+        summary=f"{label}: {group.title.removesuffix('.')} in {listed}",
         detail=group.sample_message,
         path=add_source(group.get_absolute_url(), rule),
         sources=sorted(set(source_tables)),

@@ -15,6 +15,7 @@ from deadletters.alerts.conditions import CONDITIONS, EVENT_WINDOW, Finding, add
 from deadletters.alerts.defaults import create_default_alert_rules
 from deadletters.common.text import excerpt
 from deadletters.conf import conf
+from deadletters.connectors.celery import reception
 from deadletters.core.timeouts import statement_timeout
 from deadletters.models import Alert, AlertKind, AlertRule
 from queues.core.sources import SHORT_NAMES
@@ -53,6 +54,7 @@ def check_rules(send: Sender = channels.enqueue) -> tuple[int, int]:
         The number of notifications, and the number of rules that failed. Those are tried again by the next check.
     """
     create_default_alert_rules()  # The channel may have been added since `migrate`.
+    reception.check_if_late()
     notified = failed = 0
     rules = AlertRule.objects.filter(is_enabled=True).alias(is_episode=Q(kind=AlertKind.EPISODE))
     for rule_id in rules.order_by("-is_episode", "pk").values_list("pk", flat=True):

@@ -4,14 +4,13 @@ Workers call them all the time, so the serializers here only describe them, and 
 """
 
 import json
-import threading
-import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import wraps
 from http import HTTPStatus
 from typing import Any
+from urllib.parse import urljoin
 
 from django.contrib.auth.models import AnonymousUser
 from django.core.exceptions import RequestDataTooBig, ValidationError
@@ -37,12 +36,14 @@ from deadletters.api import bodies
 from deadletters.api.base import Endpoint, Operation
 from deadletters.api.responses import RETRY_AFTER_SECONDS, retry_response
 from deadletters.conf import conf
+from deadletters.connectors.celery import reception
+from deadletters.connectors.celery.heartbeats import save_heartbeat
 from deadletters.connectors.celery.task_counts import COUNT_FIELDS
 from deadletters.connectors.celery.task_queues import describe_check
 from deadletters.connectors.importing.records import ENDED_STATES, read_fields, read_uuid
-from deadletters.connectors.remote import batches, claims, tokens
-from deadletters.core.requests import check_body
-from deadletters.core.timeouts import statement_timeout
+from deadletters.connectors.remote import admission, batches, claims, pace, throttle, tokens, upload_pace
+from deadletters.core.requests import WAS_QUEUED, WAS_REFUSED, check_body
+from deadletters.core.timeouts import is_timeout, statement_timeout
 from queues.conf import conf as queues_conf
 from queues.logs import get_logger
 
@@ -52,24 +53,18 @@ MAX_STATUS_BYTES = 1024 * 1024
 """The limit for claims and heartbeats."""
 RECORD_OVERHEAD_BYTES = 16 * 1024 * 1024
 DEFAULT_CLAIM_SIZE = 100
-MAX_SMALL_BYTES = 100_000
-MAX_UPLOADS = 2
-"""The most small requests, and the most large ones, that a process reads from one source at once."""
-MAX_UPLOAD_SECONDS = 30
-"""After this, a request no longer counts. Its sender may be gone for good, which must not lock out the source."""
-
-_upload_starts: dict[tuple[str, bool], list[float]] = {}
-_upload_ended = threading.Condition()
 
 _STATUS_FIELDS: Mapping[str, type] = {
-    **dict.fromkeys(["name", "build", "spool_id"], str),
+    **dict.fromkeys(["name", "build", "spool_id", "description_id"], str),
     **dict.fromkeys(["destinations", "brokers", "warnings", "checks"], list),
     **dict.fromkeys(["fail_on_logged_error", "ignore_logged_errors"], list),
     **dict.fromkeys(["spooled", "refused", "dropped", "counts_sequence", "counts_age"], int),
     "routes": dict,
     "task_counts": dict,
     "fail_on_logged_exception": bool,
+    "follows_pace": bool,
     "is_stopped": bool,
+    "has_broker": bool,
 }
 
 
@@ -93,51 +88,44 @@ class WorkerOperation(Operation):
     def __call__(self, method: Callable[..., Any]) -> Callable[..., HttpResponse]:
         @wraps(method)
         def wrapper(view: Endpoint, request: Request) -> HttpResponse:
-            with _limit_uploads(request.auth.name, request.headers.get("Content-Length", "")):
+            source, length = request.auth.name, request.headers.get("Content-Length", "")
+            with nullcontext() if WAS_QUEUED in request.META else admission.limit_reads(source, length):
                 body = check_body(view.http_request, ["application/json"], max_bytes=self.get_max_bytes())
-            return JsonResponse(method(view, request.auth.name, body))
+            return JsonResponse(method(view, source, body))
 
         wrapper.operation = self  # type: ignore[attr-defined]
         return wrapper
 
 
-@contextmanager
-def _limit_uploads(source: str, content_length: str) -> Iterator[None]:
-    """Raise SourceBusy if this process is already reading enough requests of the source. Each one holds a thread."""
-    is_small = content_length.isdecimal() and float(content_length) <= MAX_SMALL_BYTES
-    starts = _upload_starts.setdefault((source, is_small), [])
-
-    def has_room() -> bool:
-        return sum(start > time.monotonic() - MAX_UPLOAD_SECONDS for start in starts) < MAX_UPLOADS
-
-    with _upload_ended:
-        if not _upload_ended.wait_for(has_room, 0.1 if is_small else 0):  # Small ones normally end at once.
-            raise batches.SourceBusy
-        starts.append(started := time.monotonic())
-    try:
-        yield
-    finally:
-        with _upload_ended:
-            starts.remove(started)
-            _upload_ended.notify_all()
-
-
 class WorkerEndpoint(Endpoint):
     authentication_classes = (SourceAuthentication,)
+    source = ""
 
     @classmethod
     def as_view(cls, **options: Any) -> Any:
         # With ATOMIC_REQUESTS, a busy source would lose its acknowledgements, and locks would be held out of order.
         return transaction.non_atomic_requests(super().as_view(**options))
 
+    def perform_authentication(self, request: Request) -> None:
+        self.source = request.auth.name
+        self.probe_url = request.build_absolute_uri(urljoin(request.path, "../heartbeats/"))
+        reception.record_url(self.source, self.probe_url)
+        if request.META.get(WAS_REFUSED):
+            reception.record_overload(self.source)
+
     def handle_exception(self, exc: Exception) -> HttpResponse:
-        if isinstance(exc, batches.SourceBusy):
-            message = _("Other requests of this source are in progress. Send this one again.")
+        if self.source and (isinstance(exc, admission.SourceBusy) or is_timeout(exc)):
+            reception.record_overload(self.source)
+        if isinstance(exc, admission.SourceBusy):
+            message = _("The dashboard is busy with other requests. Send this one again.")
             return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "busy", message, seconds=1)
         if isinstance(exc, OperationalError | InterfaceError):
             log.warning("worker_request_failed", error=type(exc.__cause__ or exc).__name__)
             message = _("The database is unavailable or took too long. Send the request again.")
             return retry_response(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message, seconds=RETRY_AFTER_SECONDS)
+        if isinstance(exc, throttle.TooFrequent):
+            message = _("This worker makes requests too often. Send this one again later.")
+            return retry_response(HTTPStatus.TOO_MANY_REQUESTS, "too_frequent", message, seconds=1)
         return super().handle_exception(exc)
 
 
@@ -175,6 +163,7 @@ class Record(bodies.Report):
 
 
 class RecordBatch(serializers.Serializer):
+    worker_id = UUIDField(required=False, help_text="The sender.")
     records = ListField(child=Record(), max_length=batches.MAX_RECORDS)
 
 
@@ -186,6 +175,7 @@ class RecordResult(serializers.Serializer):
 
 class RecordResults(serializers.Serializer):
     results = RecordResult(many=True)
+    upload_seconds = serializers.FloatField(help_text="The least time before the worker's next upload of failures.")
 
 
 class Claim(serializers.Serializer):
@@ -194,6 +184,7 @@ class Claim(serializers.Serializer):
     destinations = ListField(child=CharField())
     brokers = ListField(child=CharField(), required=False)
     limit = IntegerField(min_value=1, default=DEFAULT_CLAIM_SIZE)
+    has_broker = BooleanField(default=True, help_text="If false, another worker polls in its place.")
 
 
 class ClaimedRecovery(serializers.Serializer):
@@ -213,6 +204,7 @@ class ClaimResult(serializers.Serializer):
     recoveries = ClaimedRecovery(many=True)
     lease_seconds = serializers.FloatField()
     poll_seconds = serializers.FloatField()
+    is_poller = BooleanField(help_text="If false, the worker can wait until a heartbeat tells it to claim.")
 
 
 class Heartbeat(serializers.Serializer):
@@ -234,12 +226,18 @@ class Heartbeat(serializers.Serializer):
     fail_on_logged_error = ListField(child=CharField(), required=False)
     ignore_logged_errors = ListField(child=CharField(), required=False)
     checks = ListField(child=CharField(), required=False, help_text="The checks that the worker supports.")
+    follows_pace = BooleanField(required=False, help_text="The worker reads `heartbeat_seconds`.")
     is_stopped = BooleanField(required=False)
+    has_broker = BooleanField(default=True, help_text="If false, the worker is not told to claim.")
+    description_id = CharField(required=False, help_text="From the last response, in place of the unchanged fields.")
 
 
 class HeartbeatResult(serializers.Serializer):
     source = CharField()
     time = serializers.DateTimeField(help_text="The dashboard's clock.")
+    should_claim = BooleanField()
+    heartbeat_seconds = IntegerField(help_text="The longest time until the next heartbeat.")
+    description_id = CharField(allow_null=True, help_text="If it is not the one that was sent, send all fields again.")
 
 
 class Check(serializers.Serializer):
@@ -261,7 +259,15 @@ class Records(WorkerEndpoint):
     )
     def post(self, source: str, body: bytes) -> dict[str, Any]:
         """Store failures, receipts and acknowledgements. A bad record is refused alone, and repeating is safe."""
-        batches.check_busy(source, body)
+        throttle.allow_for_upload(source, body)
+        if is_paced := batches.is_paced(body):
+            if upload_pace.get_upload_seconds(source) and (worker := batches.find_worker(body)):
+                throttle.charge(source, worker, "records")
+            upload_pace.count_upload(source)
+        was_queued = WAS_QUEUED in self.request.META
+        if not was_queued and batches.can_wait(body):
+            with admission.limit_imports(source):
+                pass  # Refuse it now, because parsing the uploads that are refused could use a whole CPU.
         try:
             texts = batches.split_records(body)
         except OverflowError as error:
@@ -270,22 +276,34 @@ class Records(WorkerEndpoint):
             raise ParseError(_("The body must be a JSON object: %(error)s") % {"error": error.msg}) from error
         except ValueError as error:
             raise ValidationError(str(error)) from error
-        return {"results": batches.store_batch(source, texts, self.request.build_absolute_uri(self.request.path))}
+        upload_seconds = upload_pace.get_upload_seconds(source)
+        gather = is_paced and upload_seconds > 0
+        results = batches.store_batch(source, texts, self.probe_url, was_queued=was_queued, gather=gather)
+        return {"results": results, "upload_seconds": upload_seconds}
 
 
 class Claims(WorkerEndpoint):
     @WorkerOperation(id="claim_recoveries", body=Claim, response=ClaimResult)
     def post(self, source: str, body: bytes) -> dict[str, Any]:
         """Lease the source's recoveries for some destinations. The response does not wait for new ones."""
-        types = {"destinations": list, "brokers": list, "limit": int}
+        types = {"destinations": list, "brokers": list, "limit": int, "has_broker": bool}
         data = _parse(body, ("worker_id", "claim_id"), types, required=("destinations",))
         data = {"brokers": [], "limit": DEFAULT_CLAIM_SIZE, **data}
         if data["limit"] < 1:
             raise ValidationError(_('"limit" must be at least 1'))
+        worker_id, has_broker = data["worker_id"], data.pop("has_broker", True)
+        throttle.charge(source, worker_id, "claims")
         with statement_timeout(conf().page_timeout_seconds):
             recoveries = claims.claim(source, **data)
-        lease_seconds = queues_conf().lease_seconds
-        return {"recoveries": recoveries, "lease_seconds": lease_seconds, "poll_seconds": claims.get_poll_seconds()}
+            is_poller = pace.renew_poller(source, worker_id, has_broker=has_broker)
+        if recoveries:
+            throttle.reset(source, worker_id, "claims")
+        return {
+            "recoveries": recoveries,
+            "lease_seconds": queues_conf().lease_seconds,
+            "poll_seconds": (pace.POLL_INTERVAL if is_poller else pace.HEARTBEAT_INTERVAL).seconds,
+            "is_poller": is_poller,
+        }
 
 
 class Heartbeats(WorkerEndpoint):
@@ -293,9 +311,22 @@ class Heartbeats(WorkerEndpoint):
     def post(self, source: str, body: bytes) -> dict[str, Any]:
         """Report that a worker is running. A field that is left out keeps its value."""
         status = _parse(body, ("worker_id",), _STATUS_FIELDS)
+        throttle.charge(source, status["worker_id"], "heartbeats")
         with statement_timeout(conf().page_timeout_seconds):
-            claims.record_contact(source, **status)
-        return {"source": source, "time": timezone.now().isoformat()}
+            description_id = save_heartbeat(source, max_gap=pace.get_max_gap(), **status)
+            should_claim, interval = pace.set_pace(
+                source,
+                status["worker_id"],
+                has_broker=status.get("has_broker", True),
+                follows_pace=status.get("follows_pace", False),
+            )
+        return {
+            "source": source,
+            "time": timezone.now().isoformat(),
+            "should_claim": should_claim,
+            "heartbeat_seconds": interval.seconds,
+            "description_id": description_id,
+        }
 
 
 class Checks(WorkerEndpoint):

@@ -21,6 +21,7 @@ from deadletters.common import typed_json
 from deadletters.common.failures.warnings import WarningCode
 from deadletters.connectors.base import Connector, ConnectorError, Route
 from deadletters.connectors.brokers import BrokerConnector
+from deadletters.connectors.celery.task_queues import find_consumed
 from deadletters.connectors.importing.evidence import save_warnings
 from deadletters.connectors.refusals import release_rerouted
 from deadletters.connectors.registry import get_connectors, load_all_connectors
@@ -129,22 +130,28 @@ def refresh_source(connector: Connector) -> None:
             state.update(rules_digest=connector.rules_digest)
 
 
-def list_known_queues(source: str) -> list[str]:
-    """Return the queues that a source's connector lists, and those where its recent letters failed."""
+def list_known_queues(source: str, wanted: str = "") -> list[str]:
+    """Return the queues that a source's connector lists, and those where its recent letters failed.
+
+    A fleet can have too many queues to list, so `wanted` is added if a worker consumes it.
+    """
     connector = load_all_connectors().get(source)
     if connector is None or not connector.supports_edits:
         return []
     letters = DeadLetter.objects.filter(source_table=source).newest_first()[:RECENT_LETTERS]
     rows = letters.values_list("origin__route", "destination")
     routes = (Route.load(stored, destination) for stored, destination in rows)
-    return sorted({*connector.list_queues(), *(route.failed_in or route.guess for route in routes)} - {""})
+    queues = {*connector.list_queues(), *(route.failed_in or route.guess for route in routes)}
+    if wanted and wanted not in queues and wanted.isprintable():
+        queues.update(queue for _source, queue in find_consumed([source], [wanted]))
+    return sorted(queues - {""})
 
 
 def check_choice(sources: Collection[str] | None, destination: str) -> None:
     """Raise `ValidationError` unless there is one source, and the destination is among its known queues."""
     if not sources or len(sources) > 1:
         raise field_error("destination", _("can be chosen only for letters of one source"))
-    if destination not in (known := list_known_queues(*sources)):
+    if destination not in (known := list_known_queues(next(iter(sources)), destination)):
         names = ", ".join(map(mask_text, known[:MAX_NAMED_QUEUES])) or _("none")
         raise field_error("destination", _("must be a known queue of the source (%(names)s)") % {"names": names})
 

@@ -24,6 +24,7 @@ from deadletters.core.transitions import apply_event
 from deadletters.lifecycle import HELD, Event
 from deadletters.models import DeadLetter, FailureGroup, RecoveryToken, SourceWorker
 from deadletters.models.search import PENDING
+from deadletters.models.sources import IS_LIVE_SQL
 from queues.conf import UNVERSIONED
 from queues.db import fetch_all, fetch_value, uuid_array
 from queues.masking.text import mask_tokens
@@ -39,8 +40,10 @@ WITH queues AS MATERIALIZED (
     SELECT w.source, destination, min(w.first_seen_at) AS started_at,
            CASE WHEN min(w.build) = max(w.build) AND min(w.build) <> '{UNVERSIONED}' THEN min(w.build)
                 ELSE '' END AS build
-      FROM deadletters_source_workers w, unnest(w.destinations) AS destination
-     WHERE w.id = ANY (%(workers)s) GROUP BY 1, 2
+      FROM (SELECT source, build, destinations, min(first_seen_at) AS first_seen_at FROM deadletters_source_workers
+             WHERE source <> ALL (%(except)s::text[]) AND {IS_LIVE_SQL} GROUP BY 1, 2, 3) w,
+           unnest(w.destinations) AS destination
+     GROUP BY 1, 2
 )
 SELECT l.dead_letter_id, l.row_version, t.id AS token_id, q.build
   FROM wh_dead_letters l
@@ -99,11 +102,10 @@ def release_deployed(*, except_sources: Collection[str]) -> int:
     All live workers of a letter's queue must run one build that has not refused the letter before.
     If they have no common name for their build, they must all have started after the refusal. Skips locked letters.
     """
-    workers = list(SourceWorker.objects.live().exclude(source__in=except_sources).values_list("pk", flat=True))
-    if not workers:
+    if not SourceWorker.objects.live().exclude(source__in=except_sources).exists():
         return 0
     with statement_timeout(QUERY_TIMEOUT_SECONDS):
-        rows = fetch_all(_DEPLOYED_SQL, {"workers": workers, "limit": BATCH_SIZE})
+        rows = fetch_all(_DEPLOYED_SQL, {"except": list(except_sources), "limit": BATCH_SIZE})
     letters = DeadLetter.objects.filter(pk__in=[row.dead_letter_id for row in rows])
     versions = dict(letters.select_for_update(skip_locked=True).values_list("pk", "row_version"))
     unchanged = [row for row in rows if versions.get(row.dead_letter_id) == row.row_version]

@@ -16,6 +16,10 @@ from deadletters.core.exceptions import UnreadableBody
 URLENCODED = "application/x-www-form-urlencoded"
 MULTIPART = "multipart/form-data"
 FORM_TYPES = (URLENCODED, MULTIPART)
+WAS_QUEUED = "deadletters.was_queued"
+"""A key in `request.META`: the stand-alone web server has read the body, and limits the threads of its sender."""
+WAS_REFUSED = "deadletters.was_refused"
+"""A key in `request.META`: the stand-alone web server had no room for an earlier request with the same credentials."""
 
 _ADDRESS_WITH_PORT = re.compile(r"\[(.+)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 

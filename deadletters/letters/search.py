@@ -15,7 +15,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Exists, Q, QuerySet, Subquery, TextField, Value
+from django.db.models import BooleanField, Exists, Func, Q, QuerySet, Subquery, TextField, Value
 from django.db.models.functions import Coalesce, Now
 from django.db.models.lookups import Exact
 
@@ -28,6 +28,7 @@ from deadletters.models import DeadLetter, FailureGroup, IndexVersion, LetterSea
 from deadletters.models.search import OUTDATED, PENDING
 from deadletters.payloads.attributes import ROOTS, extract_attributes
 from deadletters.payloads.letters import get_view_version, mask_letter, read_letters
+from deadletters.payloads.page_errors import index_errors
 from queues.logs import get_logger
 from queues.masking.text import MASK, mask_and_truncate, mask_subject
 
@@ -40,7 +41,21 @@ TAKEOVER_DELAY = timedelta(minutes=5)
 """How long newer rules must have been unused before a worker with older rules rebuilds rows, as after a rollback."""
 
 _MODELS: Sequence[Any] = (LetterSearchEntry, FailureGroup, SubjectCount)
-_ENTRY_FIELDS = ("rules_version", "error_line", "text", "payload", "hidden_reason", "attributes", "is_incomplete")
+_ENTRY_FIELDS = (
+    "rules_version",
+    "error_line",
+    "has_secrets",
+    "errors",
+    "text",
+    "payload",
+    "hidden_reason",
+    "attributes",
+    "is_incomplete",
+    "has_unnamed_arguments",
+)
+_HAS_UNNAMED_ARGUMENTS = Func(
+    "metadata", "origin", "envelope", function="deadletters_has_unnamed_arguments", output_field=BooleanField()
+)
 _GROUP_FIELDS = ("title", "pattern", "location", "message_type", "sample_message", "ticket")
 _MARKS = re.compile(r"([^\w\x00-\x7f]{30})")
 """Matches within any long run of combining marks, which would take quadratic time to normalize as a whole."""
@@ -162,6 +177,9 @@ def _index_letters(letter_ids: Sequence[UUID], deadline: float) -> int:
     entries = LetterSearchEntry.objects.filter(pk__in=letter_ids).values_list("pk", "reset_at")
     unchanged = set(entries)
     built = {entry.pk: entry for entry in build_entries(letter_ids, deadline)}
+    readable = DeadLetter.objects.filter(pk__in=[entry.pk for entry in built.values() if entry.errors is not None])
+    for letter_id, has_unnamed in readable.values_list("pk", _HAS_UNNAMED_ARGUMENTS):
+        built[letter_id].has_unnamed_arguments = has_unnamed
     complete = built.keys() - add_missing_digests(built)
     with transaction.atomic():
         unchanged &= set(entries.filter(pk__in=complete).select_for_update(skip_locked=True))
@@ -190,6 +208,8 @@ def _build_entry(letter: DeadLetter) -> LetterSearchEntry:
         dead_letter_id=letter.pk,
         rules_version=get_view_version(),
         error_line=get_error_line(view.error),
+        has_secrets=view.secrets.has_decoder_error or not view.secrets.is_empty,
+        errors=index_errors(letter, view.secrets),
         text=fold("\n".join(line[:MAX_INDEXED_LENGTH] for line in dict.fromkeys(lines))),
         payload="" if payload.is_hidden else fold("\n".join(texts)),
         hidden_reason=make_storable(payload.hidden_reason),
@@ -205,6 +225,7 @@ def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
         dead_letter_id=letter_id,
         rules_version=get_view_version(),
         error_line=f"{MASK} (hidden: masking failed)",
+        has_secrets=True,
         text="",
         payload="",
         hidden_reason=f"Masking failed with {name}.",
@@ -214,8 +235,14 @@ def _build_hidden_entry(letter_id: UUID, error: Exception) -> LetterSearchEntry:
 
 
 def _index_groups(group_ids: Sequence[UUID], deadline: float) -> int:
+    # A group's page takes its error from the sample's entry, which should not wait for a rebuild of all the others.
+    rebuilt = get_stale(FailureGroup).filter(pk__in=group_ids)
+    sample_ids = dict(rebuilt.values_list("pk", "sample_letter_id"))
+    stale_ids = set(get_stale(LetterSearchEntry).filter(pk__in=sample_ids.values()).values_list("pk", flat=True))
     indexed = 0
     for group_id in group_ids:
+        if sample_ids.get(group_id) in stale_ids:
+            indexed += _index_letters([sample_ids[group_id]], deadline)
         # One transaction for each group, because the roll-up waits for its lock.
         with transaction.atomic(), suppress(FailureGroup.DoesNotExist):
             group = FailureGroup.objects.select_for_update(skip_locked=True, no_key=True).get(pk=group_id)

@@ -23,6 +23,7 @@ from deadletters.core.timeouts import statement_timeout
 from deadletters.core.transitions import withdraw_cancelled
 from deadletters.errors.fingerprints import CUSTOM_KEY, compute_fingerprint
 from deadletters.models import DeadLetter, RecoveryStatus
+from deadletters.payloads.page_errors import hide_in_message_errors
 from deadletters.payloads.secrets import load_letter_secrets, load_message_secrets
 from deadletters.subjects import scan
 from deadletters.subjects.finding import find_subjects
@@ -182,8 +183,11 @@ class Store:
             hide_secrets=load_letter_secrets([dead_letter_id])[dead_letter_id].hide,
         )
 
-    def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]]) -> list[str]:
+    def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]], *, for_page: bool = False) -> list[str]:
         """Given (message id, error) pairs, return the errors without the values that are masked in their messages."""
+        if for_page:
+            hidden = hide_in_message_errors(source, [(message_id, error) for message_id, error in errors if error])
+            return [error and hidden[message_id, error] for message_id, error in errors]
         secrets = load_message_secrets(source, {message_id for message_id, error in errors if error})
         return [secrets[message_id].hide(error) for message_id, error in errors]
 

@@ -27,6 +27,7 @@ from deadletters.models.letters import (
     RecoveryStatus,
     RecoveryToken,
 )
+from deadletters.models.reception import Reception
 from deadletters.models.recovery import (
     ExhaustedAction,
     Generation,
@@ -40,7 +41,7 @@ from deadletters.models.recovery import (
 )
 from deadletters.models.rights import SourceLimit
 from deadletters.models.search import IndexVersion, LetterSearchEntry
-from deadletters.models.sources import RemoteSource, SourceToken, SourceWorker, TaskCount
+from deadletters.models.sources import Poller, RemoteSource, SourceToken, SourceWorker, TaskCount
 from deadletters.models.subjects import DeadLetterSubject, SubjectCount, SubjectDelta, SubjectRule, SubjectSettings
 
 __all__ = [
@@ -76,6 +77,8 @@ __all__ = [
     "Occurrence",
     "OperatorAction",
     "PolicyUpdateJob",
+    "Poller",
+    "Reception",
     "RecoveryItem",
     "RecoveryOutcome",
     "RecoveryPolicy",

@@ -19,11 +19,15 @@ class LetterSearchEntry(models.Model):
     Attributes:
         reset_at: When the original last changed. An entry that was built from an earlier original is not saved.
         error_line: The line by which lists show the error.
+        has_secrets: False if the message has no masked value that an error could quote.
+        errors: Otherwise, the letter's errors without those values, or None for each that quotes none. The keys are
+            hashes; see `payloads.page_errors`. The field is None if masking has failed.
         text: The error lines and the message type, folded for searching.
         payload: The payload as JSON text, folded for searching.
         hidden_reason: Why all or part of the payload is hidden, or "" if `payload` is complete.
         attributes: See `payloads.attributes`.
         is_incomplete: The payload or the headers are hidden in any part, or too large for `attributes`.
+        has_unnamed_arguments: The result of `deadletters_has_unnamed_arguments`, or None. Masking does not affect it.
         subjects_version: The version of the subject rules that has seen the letter. See `sql/subjects.sql`.
     """
 
@@ -31,11 +35,14 @@ class LetterSearchEntry(models.Model):
     rules_version = models.TextField(db_default=PENDING)
     reset_at = models.DateTimeField(db_default=Now())
     error_line = models.TextField(null=True)
+    has_secrets = models.BooleanField(db_default=True)
+    errors = models.JSONField(null=True)
     text = models.TextField(null=True)
     payload = models.TextField(null=True)
     hidden_reason = models.TextField(db_default="")
     attributes = ArrayField(models.TextField(), null=True)
     is_incomplete = models.BooleanField(db_default=False)
+    has_unnamed_arguments = models.BooleanField(null=True)
     subjects_version = models.TextField(db_default="", db_collation="C")
 
     class Meta:

@@ -6,12 +6,20 @@ from typing import Self
 from django.contrib.postgres.fields import ArrayField
 from django.db import models
 from django.db.models import F, Q
-from django.db.models.functions import Now
+from django.db.models.functions import Cast, Now
 from django.urls import reverse
 
+from deadletters.models.reception import HEARD_UNTIL, HEARD_UNTIL_SQL
+
 WORKER_TIMEOUT = timedelta(seconds=60)
-"""How long a worker counts as live after its last request. It sends a heartbeat every 20 seconds."""
-IS_LIVE = Q(is_stopped=False, last_seen_at__gt=Now() - WORKER_TIMEOUT)
+"""How long a worker counts as live after its last request, in addition to its `heartbeat_delay`."""
+IS_LIVE = Q(is_stopped=False, last_seen_at__gt=HEARD_UNTIL - WORKER_TIMEOUT - F("heartbeat_delay"))
+IS_LIVE_SQL = f"""(
+    NOT is_stopped AND
+    last_seen_at + heartbeat_delay > {HEARD_UNTIL_SQL.format(source="source")} - interval '{WORKER_TIMEOUT.seconds} s'
+)"""
+MAX_VARIANTS = 20
+"""How many different route tables, or sets of patterns, are read from a source's workers. The newest come first."""
 USE_PRECISION = timedelta(minutes=1)
 """How often the use of a token is recorded."""
 
@@ -39,7 +47,7 @@ class SourceTokenQuerySet(models.QuerySet["SourceToken"]):
         return self.filter(Q(expires_at=None) | Q(expires_at__gt=Now()))
 
     def in_use(self) -> Self:
-        return self.filter(last_used_at__gt=Now() - USE_PRECISION - WORKER_TIMEOUT)
+        return self.filter(last_used_at__gt=HEARD_UNTIL - USE_PRECISION - WORKER_TIMEOUT)
 
     def refused(self) -> Self:
         """Tokens that workers still use although they have ended. The age limit keeps a thief from making noise."""
@@ -130,6 +138,9 @@ class SourceWorker(models.Model):
         checks: The checks that it supports, such as "signature". Version 0.1.0 reports none.
         fail_on_logged_error, ignore_logged_errors: The patterns in its options of those names.
         fail_on_logged_exception: Its option of that name, or None up to version 0.2.0 of the client.
+        description_digest: A hash of the `DESCRIPTION_FIELDS` that were last stored, and of the masking settings.
+        routes_hash, patterns_hash: Let a query read these large values from one of the workers that share them.
+        heartbeat_delay: What the dashboard has told it to add to the usual 20 seconds between heartbeats.
         connected_since: The start of its current series of requests without a long gap.
         is_stopped: It has reported that it is shutting down.
     """
@@ -151,7 +162,24 @@ class SourceWorker(models.Model):
     checks = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     fail_on_logged_error = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
     ignore_logged_errors = ArrayField(models.TextField(), db_default=models.Value([], ArrayField(models.TextField())))
+    routes_hash = models.GeneratedField(
+        expression=models.Func(
+            Cast("routes", models.TextField()), 0, function="hashtextextended", output_field=models.BigIntegerField()
+        ),
+        output_field=models.BigIntegerField(),
+        db_persist=True,
+    )
+    patterns_hash = models.GeneratedField(
+        expression=models.Func(
+            template="hash_array_extended(fail_on_logged_error, 1) # hash_array_extended(ignore_logged_errors, 2)",
+            output_field=models.BigIntegerField(),
+        ),
+        output_field=models.BigIntegerField(),
+        db_persist=True,
+    )
     fail_on_logged_exception = models.BooleanField(null=True)
+    description_digest = models.TextField(db_default="")
+    heartbeat_delay = models.DurationField(db_default=timedelta(0))
     first_seen_at = models.DateTimeField(db_default=Now())
     connected_since = models.DateTimeField(db_default=Now())
     last_seen_at = models.DateTimeField(db_default=Now())
@@ -164,3 +192,28 @@ class SourceWorker(models.Model):
         required_db_vendor = "postgresql"
         default_permissions = ()
         constraints = [models.UniqueConstraint(name="deadletters_workers_id", fields=["source", "worker_id"])]
+        indexes = [models.Index(name="deadletters_workers_first_seen", fields=["source", "first_seen_at"])]
+
+
+class Poller(models.Model):
+    """A worker's place among the few that poll for recoveries. See `sql/pollers.sql`.
+
+    Attributes:
+        pool: A hash of the source and, for most pools, a queue, a broker and a build.
+        worker: The row counts only while this worker exists and is live.
+        polls_until: When the worker loses its place, unless a claim renews it.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    pool = models.BigIntegerField()
+    worker = models.ForeignKey(SourceWorker, models.DO_NOTHING, db_constraint=False, db_index=False, related_name="+")
+    polls_until = models.DateTimeField()
+
+    class Meta:
+        db_table = "deadletters_pollers"
+        required_db_vendor = "postgresql"
+        default_permissions = ()
+        indexes = [
+            models.Index(name="deadletters_pollers_pool", fields=["pool"]),
+            models.Index(name="deadletters_pollers_worker", fields=["worker"]),
+        ]

@@ -21,14 +21,16 @@ from django.db.models import (
     Func,
     IntegerField,
     JSONField,
+    OuterRef,
     Q,
     QuerySet,
+    Subquery,
     TextField,
     Value,
     When,
 )
 from django.db.models.fields.json import KT, KeyTransform
-from django.db.models.functions import Coalesce, Concat, Left, Substr
+from django.db.models.functions import Coalesce, Concat, Greatest, Left, Substr
 from psycopg import errors
 
 from deadletters.common.calls import BUILD_SEPARATOR, MAX_PARAMETERS_LENGTH, UNREGISTERED
@@ -40,7 +42,7 @@ from queues.masking.documents import WALKER_VERSION, MaskedJSON, mask_json
 from queues.masking.quoted import Secrets
 from queues.masking.text import Budget, get_rules_version, mask_and_truncate
 
-VERSION = 5
+VERSION = 6
 """Increase this to have the stored views rebuilt, after changing what this module or `letters.search` produces."""
 
 MAX_JSON_LENGTH = 1024 * 1024
@@ -53,6 +55,8 @@ STORED_BYTES_PER_QUERY = 256 * 1024
 """Limits the letters that are in memory at once. It is low because PostgreSQL may have compressed them 100 to 1."""
 SIZE_CLASS_BYTES = 2_048
 """Letters are masked in the order of their stored size, in steps of this size, so that large ones delay no others."""
+SMALL_BYTES = 32_000
+"""The largest message that a page reads only to mask its error. See `select_size`."""
 _LETTER_ERRORS = (
     errors.DataError,
     errors.OutOfMemory,
@@ -63,6 +67,7 @@ _LETTER_ERRORS = (
 """The errors that the contents of one letter can cause while they are read."""
 _ERROR_HEADER = re.compile("error|exception|fault|fail|reason|stack|traceback", re.IGNORECASE)
 
+CONTENT_COLUMNS = ("envelope", "envelope_raw", "metadata", "failure_detail", "source_row")
 LETTER_PAYLOAD = Coalesce(KeyTransform("event_data", "envelope"), "envelope", output_field=JSONField())
 """The jsonb payload of a letter or of an earlier version. Other SQL clients may store it as the whole envelope."""
 PARAMETERS = Coalesce(Left(KT("metadata__parameters"), MAX_PARAMETERS_LENGTH), Value(""), output_field=TextField())
@@ -167,7 +172,7 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
     """
     json_length = min(max_length, MAX_JSON_LENGTH) + 1
     worker_view = Case(When(envelope_raw__isnull=False, then=Left(KT("envelope__decoded"), max_length + 1)))
-    return letters.defer("envelope", "envelope_raw", "metadata", "failure_detail", "source_row").annotate(
+    return letters.defer(*CONTENT_COLUMNS).annotate(
         payload_start=select_payload(LETTER_PAYLOAD, max_length + 1),
         worker_view=worker_view,
         parameters=LETTER_PARAMETERS,
@@ -177,16 +182,19 @@ def with_contents(letters: QuerySet[DeadLetter], max_length: int = MAX_PAYLOAD_B
 
 
 def read_letters(
-    letter_ids: Sequence[UUID], *, smallest_first: bool = False
+    letter_ids: Sequence[UUID], *, smallest_first: bool = False, skip_large: bool = False
 ) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
-    """Yield the letters that exist, for `mask_letter`, or the error that reading one has caused. Few are in memory."""
+    """Yield the letters that exist, for `mask_letter`, or the error that reading one has caused. Few are in memory.
+
+    With `skip_large`, letters over `SMALL_BYTES` are left out.
+    """
     if not letter_ids:
         return
     columns = ("envelope", "envelope_raw", "metadata", "failure_detail", "error_text")
-    size: Any = sum(Coalesce(Func(name, function="pg_column_size", output_field=IntegerField()), 0) for name in columns)
+    size: Any = sum(select_stored_size(name) for name in columns)
     batches: list[list[UUID]] = []
     batch_bytes = 0
-    sizes = dict(DeadLetter.objects.filter(pk__in=letter_ids).values_list("pk", size))
+    sizes = dict(_filter_letters(letter_ids, skip_large=skip_large).values_list("pk", size))
     existing = [pk for pk in letter_ids if pk in sizes]
     for letter_id in sorted(existing, key=lambda pk: sizes[pk] // SIZE_CLASS_BYTES) if smallest_first else existing:
         stored_bytes = sizes[letter_id]
@@ -199,10 +207,12 @@ def read_letters(
         yield from read_batch(batch)
 
 
-def read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
+def read_batch(
+    letter_ids: Sequence[UUID], *, skip_large: bool = False
+) -> Iterator[tuple[UUID, DeadLetter | Exception]]:
     """Like `read_letters`, with one query, for letters that are known to fit in memory together."""
-    fields = ("source_table", "message_type", "edited_version")
-    rows = with_contents(DeadLetter.objects.filter(pk__in=letter_ids).only(*fields))
+    fields = ("source_table", "message_type", "edited_version", "occurrence_count", "error_class", "error_code")
+    rows = with_contents(_filter_letters(letter_ids, skip_large=skip_large).only(*fields))
     try:
         with transaction.atomic():
             letters = rows.annotate(error_start=Left("error_text", 2 * MAX_FIELD_LENGTH)).in_bulk()
@@ -213,16 +223,42 @@ def read_batch(letter_ids: Sequence[UUID]) -> Iterator[tuple[UUID, DeadLetter | 
             yield letter_ids[0], error
         else:
             for letter_id in letter_ids:
-                yield from read_batch([letter_id])
+                yield from read_batch([letter_id], skip_large=skip_large)
         return
     for letter in filter(None, map(letters.get, letter_ids)):
         letter.error_text = letter.error_start
         yield letter.pk, letter
 
 
+def _filter_letters(letter_ids: Sequence[UUID], *, skip_large: bool) -> QuerySet[DeadLetter]:
+    letters = DeadLetter.objects.filter(pk__in=letter_ids)
+    if skip_large:
+        # The secrets of an edited letter are those of its original payload.
+        original = DeadLetterPayload.objects.filter(dead_letter=OuterRef("pk"), version=1)
+        original_size = Subquery(original.values(size=select_size("envelope")))
+        message_size = Greatest(select_size("envelope", "metadata"), original_size)
+        letters = letters.alias(message_size=message_size).filter(message_size__lte=SMALL_BYTES)
+    return letters
+
+
 def mask_letter(letter: DeadLetter, only: Set[str] | None = None) -> MaskedLetter:
     """Return the masked view of a letter that was loaded through `with_contents`. For `only`, see `mask_json`."""
     return getattr(letter, "masked_view", None) or MaskedLetter(letter, only)
+
+
+def select_size(payload_column: str, *other_columns: str) -> Any:
+    """Select the bytes in a row's payload and other columns, without reading them.
+
+    The result is too low for compressed values, unless their writer has set `envelope_bytes`.
+    """
+    payload_size = Greatest("envelope_bytes", select_stored_size(payload_column), select_stored_size("envelope_raw"))
+    sizes: list[Any] = [payload_size, *map(select_stored_size, other_columns)]
+    return sum(sizes)
+
+
+def select_stored_size(column: str) -> Coalesce:
+    """Select the bytes that a value takes after compression, without reading it."""
+    return Coalesce(Func(column, function="pg_column_size", output_field=IntegerField()), 0)
 
 
 def select_json(column: Expression | F, length: int = MAX_JSON_LENGTH + 1) -> Func:

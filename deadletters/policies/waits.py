@@ -35,13 +35,15 @@ SELECT d.dead_letter_id, d.decision, d.waits_until, d.policy_id, l.source_table 
            AND deadletters_awaits_fix(l.dead_letter_id, g.fixed_in_generation, %(now)s) AS awaits_fix
   FROM deadletters_decide(%(ids)s::uuid[], %(now)s) d
  CROSS JOIN LATERAL (
-       SELECT *, coalesce(
+       -- Without an active run, the searches for the letter's run are skipped.
+       SELECT *, CASE WHEN d.decision = 'in_run' OR EXISTS (
+                      SELECT FROM deadletters_recovery_runs WHERE state IN ('running', 'paused')) THEN coalesce(
                  deadletters_get_waiting_run(l.dead_letter_id, %(now)s),
                  -- A run that waits for its canary takes a failed letter back only with its next step.
                  (SELECT run_id FROM deadletters_recovery_items i JOIN deadletters_recovery_runs r USING (run_id)
                    WHERE i.item_id = l.current_item_id
                      AND (d.decision = 'in_run' OR d.decision = 'manual' AND i.state = 'failed_again'
-                          AND r.kind = 'manual' AND r.state = 'running' AND r.waiting_since IS NOT NULL))) AS run_id
+                          AND r.kind = 'manual' AND r.state = 'running' AND r.waiting_since IS NOT NULL))) END AS run_id
          FROM wh_dead_letters l WHERE l.dead_letter_id = d.dead_letter_id LIMIT 1) l
   LEFT JOIN LATERAL (
        SELECT g.* FROM deadletters_group_fingerprints f JOIN deadletters_failure_groups g USING (group_id)

@@ -29,13 +29,13 @@ from deadletters.core.timeouts import is_timeout
 from deadletters.filters.selection import BuildRetry
 from deadletters.groups import refingerprint
 from deadletters.models import FailureGroup, Generation, RecoveryRun, RunKind, SourceToken, SourceWorker
-from deadletters.models.sources import WORKER_TIMEOUT
+from deadletters.models.sources import IS_LIVE_SQL, WORKER_TIMEOUT
 from deadletters.recovery import missing_handlers, services
 from deadletters.recovery.plan import Plan
 from deadletters.recovery.queries import build_retries
 from queues import heartbeat
 from queues.conf import UNVERSIONED
-from queues.db import fetch_value
+from queues.db import fetch_all, fetch_value
 from queues.logs import get_logger
 from queues.store.controls import database_now
 from queues.store.workers import Build
@@ -47,6 +47,8 @@ STAGGER_SECONDS = 5.0
 """Interval between the starts of a build's retries."""
 MAX_STAGGER_SECONDS = 3600.0
 MAX_NAME_LENGTH = 200
+MAX_SOURCE_BUILDS = 50
+"""How many builds of one source a check registers. New builds come first, and the others take turns."""
 MAX_RELEASE_BATCHES = 100
 
 
@@ -106,8 +108,17 @@ def register(*, service: str, build: str | None, types: Sequence[str], perspecti
 
 def _register_source_builds() -> None:
     """Create or refresh the `Generation` rows of the builds that the live workers of sources report."""
-    workers = SourceWorker.objects.live().exclude(build="")
-    for source, build in workers.values_list("source", "build").distinct():
+    sql = f"""
+        SELECT source, build FROM (
+            SELECT *, row_number() OVER (PARTITION BY source ORDER BY (
+                          SELECT g.last_seen_at FROM deadletters_generations g
+                           WHERE (g.service, g.build, g.source) = (w.source, w.build, w.source)
+                      ) NULLS FIRST, first_id) AS number
+              FROM (SELECT source, build, min(id) AS first_id FROM deadletters_source_workers
+                     WHERE build <> '' AND {IS_LIVE_SQL} GROUP BY 1, 2) w) builds
+         WHERE number <= %s ORDER BY first_id
+    """  # noqa: S608 - built from constants
+    for source, build in fetch_all(sql, [MAX_SOURCE_BUILDS]):
         # One row at a time, so that this cannot deadlock with a roll-up.
         Generation.objects.bulk_create(
             [Generation(source=source, service=source, build=build)],
@@ -121,7 +132,7 @@ def _get_unsettled_sources() -> set[str]:
     """Return the sources that may have more workers than the live ones."""
     # After an outage of the dashboard, the workers of an old build may not have reconnected yet.
     reconnected = Q(connected_since__gt=F("first_seen_at")) & Q(connected_since__gt=Now() - WORKER_TIMEOUT)
-    unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True))
+    unsettled = set(SourceWorker.objects.live().filter(reconnected).values_list("source", flat=True).distinct())
     # Workers whose token has ended cannot report their build, but still run tasks.
     unsettled.update(SourceToken.objects.refused().values_list("source", flat=True))
     return unsettled
@@ -149,7 +160,7 @@ def _get_source_builds() -> Iterator[tuple[str, str]]:
     unsettled = _get_unsettled_sources()
     for source, connector in load_all_connectors().items():
         if has_workers(connector):
-            builds = [] if source in unsettled else summaries[source].builds
+            builds = [] if source in unsettled else [summaries[source].build]
         else:
             latest = Generation.objects.filter(source=source).order_by("-last_seen_at")[:1]
             builds = [generation.build for generation in latest]

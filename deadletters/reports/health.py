@@ -13,6 +13,7 @@ from django.utils import timezone
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.core.schedule import RECOVERY_SCHEDULE
+from deadletters.models import Reception
 from deadletters.reports import progress
 from queues import periodic, schedule
 from queues.conf import conf
@@ -96,12 +97,15 @@ def _get_oldest_success(states: Sequence[periodic.WorkState]) -> datetime | None
 
 
 class Health:
-    """The state of the periodic work. It reads the due times and the recovery schedule. Only `problems` reads more."""
+    """The state of the periodic work. It reads the due times and the recovery schedule. Its properties read more."""
 
     def __init__(self) -> None:
         # Without `is_needed`, the query reads only the few rows of the due times.
         works = [replace(work, is_needed=None) for work in periodic.get_work()]
+        # Every page asks whether a source is behind, so that condition shares the query.
+        works[0] = replace(works[0], is_needed=lambda: models.Q(models.Exists(Reception.objects.behind())))
         states = periodic.get_states(works)
+        self._is_behind = any(state.is_needed for state in states)
         self.now = states[0].now if states else timezone.now()
         known = {state.work.name for state in states}
         for work in works:
@@ -118,6 +122,11 @@ class Health:
         """Return for how long an activity has been overdue, or zero if it is not reported."""
         delays = (state.overdue for state in self.overdue if get_activity(state.work) == activity)
         return max(delays, default=timedelta(0))
+
+    @cached_property
+    def behind_sources(self) -> Sequence[str]:
+        """The remote sources whose reports are delayed by the dashboard."""
+        return sorted(Reception.objects.behind().values_list("source", flat=True)) if self._is_behind else []
 
     @cached_property
     def problems(self) -> Sequence[Problem]:

@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from fnmatch import fnmatchcase
 from functools import cached_property
 from typing import Any, Literal, NamedTuple
 
@@ -16,7 +15,8 @@ from deadletters.connectors.celery.heartbeats import MAX_PATTERNS
 from deadletters.connectors.celery.task_counts import MAX_TASKS, RETENTION
 from deadletters.connectors.celery.workers import has_workers
 from deadletters.connectors.registry import get_connectors
-from deadletters.models.sources import WORKER_TIMEOUT
+from deadletters.models.sources import IS_LIVE_SQL, MAX_VARIANTS
+from deadletters.reports.task_patterns import Matches, match_names
 from queues.db import fetch_all
 from queues.masking.text import mask_text
 
@@ -24,7 +24,7 @@ MAX_LISTED_TASKS = 20
 
 # A source's options are those of its live workers, and of the newest one in case none is live. Once all of them capture
 # exceptions, only the errors without one are counted. Workers in other languages report no Celery brokers.
-_SOURCES_SQL = """
+_SOURCES_SQL = f"""
 WITH sources AS (
     SELECT * FROM (SELECT name FROM deadletters_remote_sources UNION SELECT unnest(%(connectors)s::text[])) s
      WHERE name = coalesce(%(source)s::text, name)
@@ -32,19 +32,24 @@ WITH sources AS (
 SELECT s.name AS source, o.*, t.*
   FROM sources s, LATERAL (
        WITH workers AS (
-           SELECT DISTINCT fail_on_logged_exception, fail_on_logged_error, ignore_logged_errors,
-                  is_live AND counts_sequence IS NULL AND brokers <> '{}' AS is_uncounted
-             FROM (SELECT *, NOT is_stopped AND last_seen_at > statement_timestamp() - %(timeout)s AS is_live,
-                          id = max(id) OVER () AS is_newest
-                     FROM deadletters_source_workers WHERE source = s.name) w
-            WHERE is_live OR is_newest
+           SELECT max(id) AS id, patterns_hash, fail_on_logged_exception,
+                  counts_sequence IS NULL AND cardinality(brokers) > 0 AND {IS_LIVE_SQL} AS is_uncounted
+             FROM deadletters_source_workers
+            WHERE source = s.name
+              AND ({IS_LIVE_SQL} OR id = (SELECT max(id) FROM deadletters_source_workers WHERE source = s.name))
+            GROUP BY 2, 3, 4
+       ), patterns AS (
+           SELECT fail_on_logged_error, ignore_logged_errors FROM deadletters_source_workers
+            WHERE id = ANY (ARRAY(SELECT max(id) FROM workers GROUP BY patterns_hash
+                                   ORDER BY 1 DESC LIMIT %(variants)s))
        )
        SELECT bool_and(fail_on_logged_exception IS TRUE) IS TRUE AS captures_exceptions,
               bool_or(fail_on_logged_exception IS NULL) IS TRUE AS has_old_client,
               bool_or(is_uncounted) IS TRUE AS is_uncounted,
-              ARRAY(SELECT DISTINCT unnest(fail_on_logged_error) FROM workers
+              count(DISTINCT patterns_hash) > %(variants)s AS has_more_patterns,
+              ARRAY(SELECT DISTINCT unnest(fail_on_logged_error) FROM patterns
                      ORDER BY 1 LIMIT %(patterns)s) AS opted_in,
-              ARRAY(SELECT DISTINCT unnest(ignore_logged_errors) FROM workers
+              ARRAY(SELECT DISTINCT unnest(ignore_logged_errors) FROM patterns
                      ORDER BY 1 LIMIT %(patterns)s) AS opted_out
          FROM workers
        ) o, LATERAL (
@@ -57,7 +62,7 @@ SELECT s.name AS source, o.*, t.*
                 GROUP BY task ORDER BY total DESC, task LIMIT %(tasks)s) c
        ) t
  ORDER BY s.name
-"""
+"""  # noqa: S608 - built from constants
 
 
 class LoggingTask(NamedTuple):
@@ -85,6 +90,7 @@ class LoggedErrors:
         is_uncounted: A live worker has version 0.1.0 of the client, which does not notice logged errors.
         opted_in: The patterns in `fail_on_logged_error`.
         opted_out: The patterns in `ignore_logged_errors`.
+        has_more_patterns: The workers have over `MAX_VARIANTS` sets of patterns, so those two lists are incomplete.
         counts: The tasks whose logged errors got no letters, most frequent first.
     """
 
@@ -94,13 +100,17 @@ class LoggedErrors:
     is_uncounted: bool
     opted_in: Sequence[str]
     opted_out: Sequence[str]
+    has_more_patterns: bool
     counts: Sequence[LoggingTask]
 
     @cached_property
+    def matches(self) -> Matches:
+        return match_names([row.task for row in self.counts], [*self.opted_in, *self.opted_out])
+
+    @cached_property
     def undecided_tasks(self) -> list[LoggingTask]:
-        """Those of `counts` that are neither opted in nor out."""
-        patterns = [*self.opted_in, *self.opted_out]
-        return [row for row in self.counts if not any(fnmatchcase(row.task, pattern) for pattern in patterns)]
+        """Those of `counts` that are not known to be opted in or out."""
+        return [row for row in self.counts if row.task not in self.matches.names]
 
     @property
     def tasks(self) -> list[LoggingTask]:
@@ -123,7 +133,7 @@ class LoggedErrors:
         return self.format_opt_out(row.task for row in self.tasks)
 
     def is_opted_out(self, task: str) -> bool:
-        return any(fnmatchcase(task, pattern) for pattern in self.opted_out)
+        return task in match_names([task], self.opted_out).names
 
     def format_opt_out(self, tasks: Iterable[str]) -> OptionLine:
         """Return the masked line that opts out exactly these tasks, besides those that are opted out already."""
@@ -149,7 +159,7 @@ def list_logged_errors(source: str | None = None, *, max_tasks: int = MAX_TASKS)
     params = {
         "source": source,
         "connectors": [name for name, connector in get_connectors().items() if has_workers(connector)],
-        "timeout": WORKER_TIMEOUT,
+        "variants": MAX_VARIANTS,
         "retention": RETENTION,
         "patterns": MAX_PATTERNS,
         "tasks": max_tasks,
@@ -162,6 +172,7 @@ def list_logged_errors(source: str | None = None, *, max_tasks: int = MAX_TASKS)
             is_uncounted=row.is_uncounted,
             opted_in=row.opted_in,
             opted_out=row.opted_out,
+            has_more_patterns=row.has_more_patterns,
             counts=list(map(LoggingTask, row.tasks, row.totals, row.times)) if row.tasks else [],
         )
         for row in fetch_all(_SOURCES_SQL, params)

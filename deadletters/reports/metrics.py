@@ -17,7 +17,7 @@ from deadletters.connectors.celery.workers import has_workers, summarize_workers
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.filters import SOURCES, STATUSES
 from deadletters.letters.queries.counts import count_by_source
-from deadletters.models import ConnectorState, DeadLetter, RecoveryRun, RecoveryStatus, RunState
+from deadletters.models import ConnectorState, DeadLetter, Reception, RecoveryRun, RecoveryStatus, RunState
 from deadletters.operations.queries import perspectives
 from deadletters.operations.queries.depth import get_depth
 from deadletters.reports.health import Activity, Health
@@ -159,14 +159,19 @@ def _collect_source_workers(connectors: Mapping[str, Connector]) -> Iterator[Met
     records = GaugeMetricFamily(
         "deadletters_source_records", "Records that workers have not delivered.", labels=["source", "state"]
     )
+    behind = GaugeMetricFamily(
+        "deadletters_source_behind", "1 if the dashboard is delaying the workers' reports.", labels=["source"]
+    )
+    behind_sources = set(Reception.objects.behind().values_list("source", flat=True))
     summaries = summarize_workers()
     for name in (name for name, connector in connectors.items() if has_workers(connector)):
         workers = summaries[name]
+        behind.add_metric([name], name in behind_sources)
         live.add_metric([name], workers.live)
         last_seen.add_metric([name], workers.last_seen_at.timestamp() if workers.last_seen_at else 0)
         for state in ("spooled", "refused", "abandoned", "dropped"):
             records.add_metric([name, state], getattr(workers, state))
-    yield from (live, last_seen, records)
+    yield from (live, last_seen, records, behind)
 
 
 def _get_age(timestamp: datetime | None, now: datetime) -> float:

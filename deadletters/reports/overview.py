@@ -12,7 +12,6 @@ from typing import Any
 from django.db.models import Count, Max, OuterRef, Q, QuerySet, Subquery
 
 from deadletters.alerts.failures import ChannelFailure, list_failing_channels
-from deadletters.connectors.celery.workers import summarize_workers
 from deadletters.filters import CursorPage, SubjectFilter
 from deadletters.groups.queries import counts, sources, trends
 from deadletters.letters.queries.counts import count_by_source
@@ -26,6 +25,7 @@ from deadletters.models import (
     RecoveryOutcome,
     RecoveryStatus,
     RunState,
+    SourceWorker,
 )
 from deadletters.recovery.queries import build_retries, runs
 from deadletters.reports.sources import get_sources
@@ -171,8 +171,7 @@ def get_unfinished_runs(source: str | None = None) -> CursorPage[runs.RunRow]:
 def get_latest_builds(source: str | None = None) -> Sequence[tuple[build_retries.BuildRetrySummary, bool]]:
     """Return the most recent builds, newest first, each with whether a worker is running it."""
     live = {("", build.service, build.name) for build in heartbeat.get_live_builds()}
-    live |= {(name, name, build) for name, workers in summarize_workers().items() for build in workers.builds}
-    return [
-        (row, (row.generation.source, row.generation.service, row.generation.build) in live)
-        for row in build_retries.summarize_recent_builds(LAST_BUILDS, source)
-    ]
+    rows = build_retries.summarize_recent_builds(LAST_BUILDS, source)
+    workers = SourceWorker.objects.live().filter(build__in=[row.generation.build for row in rows])
+    live |= {(name, name, build) for name, build in workers.values_list("source", "build").distinct()}
+    return [(row, (row.generation.source, row.generation.service, row.generation.build) in live) for row in rows]

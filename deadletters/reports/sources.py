@@ -14,14 +14,16 @@ from django.utils.translation import ngettext
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors import Connector
-from deadletters.connectors.celery.workers import WorkerSummary, has_workers, list_workers, summarize_workers
+from deadletters.connectors.celery.task_queues import find_consumed
+from deadletters.connectors.celery.workers import WorkerSummary, has_workers, summarize_workers
 from deadletters.connectors.importing.importer import IMPORT_INTERVAL_SECONDS
 from deadletters.connectors.registry import get_connectors, load_all_connectors
 from deadletters.connectors.remote.claims import count_waiting
 from deadletters.connectors.remote.connector import RemoteConnector
 from deadletters.display.sections import Section, load_section
 from deadletters.letters.queries.counts import count_by_source
-from deadletters.models import ConnectorState, RecoveryStatus, SourceToken, SourceWorker
+from deadletters.models import ConnectorState, RecoveryStatus, SourceToken
+from deadletters.reports.fleets import Fleet, describe_fleets
 from deadletters.reports.health import get_grace
 from deadletters.reports.logged_errors import LoggedErrors, list_logged_errors
 from queues.masking.text import mask_and_truncate
@@ -38,19 +40,18 @@ class SourceRow:
     Attributes:
         connector: None for a source that has imported letters but is not configured, such as a file.
         summary: None unless the source has workers that send heartbeats.
-        workers: The result of `list_workers`.
         unclaimed: The number of recoveries that wait for each queue that no live worker consumes.
         tokens: Those that are valid or `is_refused`, newest first. Each also has `is_in_use`.
-        load_logged_errors: Shared by all rows, so that its query runs at most once.
+        load_fleets, load_logged_errors: Shared by all rows, so that their queries run at most once.
     """
 
     name: str
     connector: Connector | None
     state: ConnectorState
     summary: WorkerSummary | None
-    workers: Sequence[Any]
     unclaimed: Mapping[str, int]
     tokens: Sequence[Any]
+    load_fleets: Callable[[], Mapping[str, Fleet]]
     load_logged_errors: Callable[[], Section[list[LoggedErrors]]]
     open: int
     redelivered: int
@@ -68,9 +69,8 @@ class SourceRow:
 
     @property
     def warnings(self) -> list[str]:
-        """The distinct sentences about the source's problems."""
+        """The distinct sentences about the source's problems, besides those that its workers report."""
         warnings = [*self.state.warnings]
-        warnings += [text for worker in self.workers if worker.is_live for text in worker.warnings]
         for queue, count in list(self.unclaimed.items())[:MAX_LISTED_QUEUES]:
             message = ngettext(
                 "%(count)s recovery is waiting for the queue “%(queue)s”, which no live worker consumes.",
@@ -91,6 +91,10 @@ class SourceRow:
         if self.is_remote and self.name in get_connectors():
             warnings.append(_("A connector in the settings has the same name. Rename it, or remove this source."))
         return list(dict.fromkeys(warnings))
+
+    @property
+    def fleet(self) -> Fleet:
+        return self.load_fleets()[self.name]
 
     @cached_property
     def logged_errors(self) -> Section[LoggedErrors | None]:
@@ -119,13 +123,13 @@ class SourceRow:
             return "failing"
         # One host's successful import says nothing about another host's error.
         has_error = not connector.imports_exclusively and state.last_error_at and state.last_error_at >= cutoff
-        has_problem = has_error or self.warnings or any(worker.needs_attention for worker in self.workers)
+        has_problem = has_error or self.warnings or (self.summary and self.summary.needs_attention)
         if self.summary:  # An import proves nothing here, because it also succeeds if no worker captures.
             if not self.summary.live:
                 return "offline" if self.summary.last_seen_at else "connecting"
             if has_problem:
                 return "warning"
-            return "behind" if self.summary.spooled else "ok"
+            return "behind" if self.summary.spooled or self.summary.is_behind else "ok"
         if state.last_import_at is None:
             return "waiting" if connector.polls else "listening"
         interval = timedelta(seconds=IMPORT_INTERVAL_SECONDS)
@@ -137,12 +141,12 @@ class SourceRow:
 
 
 def get_sources(
-    now: datetime, only: str | None = None, *, counts: defaultdict[str, Counter[int]] | None = None
+    now: datetime, only: str | None = None, *, counts: defaultdict[str, Counter[int]] | None = None, search: str = ""
 ) -> list[SourceRow]:
     """Return the configured connectors, the remote sources, and any other sources that have imported letters.
 
     The number of queries does not depend on the number of sources. With `only`, return only the source of that name.
-    `counts` is the result of `count_by_source`, if the caller has it.
+    `counts` is the result of `count_by_source`, if the caller has it. `search` is passed to `describe_fleets`.
     """
     connectors = load_all_connectors()
     states = {state.name: state for state in ConnectorState.objects.defer("cursor").order_by("name")}
@@ -150,7 +154,8 @@ def get_sources(
     if counts is None:
         counts = count_by_source(source_table__in=names)
     with_workers = [name for name in names if has_workers(connectors.get(name))]
-    summaries, workers = summarize_workers(), list_workers(with_workers)
+    summaries = summarize_workers()
+    load_fleets = cache(partial(describe_fleets, with_workers, search))
     unclaimed = _count_unclaimed(only)
     tokens = _list_tokens(names)
     load_logged_errors = cache(lambda: load_section("logged errors", partial(list_logged_errors, only)))
@@ -161,7 +166,7 @@ def get_sources(
             connector=connectors.get(name),
             state=states.get(name) or ConnectorState(name=name, imported_count=0, warnings={}),
             summary=summaries[name] if name in with_workers else None,
-            workers=workers[name],
+            load_fleets=load_fleets,
             unclaimed=unclaimed[name],
             tokens=tokens[name],
             load_logged_errors=load_logged_errors,
@@ -187,9 +192,7 @@ def _count_unclaimed(only: str | None) -> Mapping[str, Mapping[str, int]]:
     """Return, by source and queue, the number of recoveries that no live worker will claim."""
     unclaimed: dict[str, dict[str, int]] = defaultdict(dict)
     if waiting := list(count_waiting(only)):
-        workers = SourceWorker.objects.live().filter(source__in={row["source"] for row in waiting})
-        rows = workers.values_list("source", "destinations").distinct()
-        consumed = {(source, queue) for source, queues in rows for queue in queues}
+        consumed = find_consumed({row["source"] for row in waiting}, {row["queue"] for row in waiting})
         for row in waiting:
             if (row["source"], row["queue"]) not in consumed:
                 unclaimed[row["source"]][row["queue"]] = row["count"]

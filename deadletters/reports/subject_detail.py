@@ -9,11 +9,10 @@ from uuid import UUID
 
 from django.db.models import Count, Min
 from django.db.models.fields.json import KT
-from django.db.models.functions import Greatest, Left
+from django.db.models.functions import Greatest
 from django.utils.translation import gettext as _
 
 from deadletters.audit.descriptions import describe
-from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.core.labels import source_label
 from deadletters.errors.error_lines import mask_error_line
 from deadletters.filters import Cursor, CursorPage
@@ -32,7 +31,8 @@ from deadletters.models import (
     RecoveryStatus,
 )
 from deadletters.models.letters import EARLIEST_TIME
-from deadletters.payloads.secrets import PAGE_SECONDS, load_letter_secrets
+from deadletters.payloads.letters import SMALL_BYTES, select_stored_size
+from deadletters.payloads.page_errors import ERROR_START, hide_in_letter_errors
 from deadletters.subjects.queries import count_by_subject, get_subject_key
 from queues.core.sources import Queue
 from queues.models import Source, Stream
@@ -236,6 +236,8 @@ def get_streams(rows: Sequence[LetterRow]) -> Sequence[SubjectStream]:
     blockers = {(stream.queue, stream.stream_id): stream.held_by for stream in streams}
     letter_ids = {row.letter.stream_id: row.letter.pk for row in rows if row.letter.stream_id}
     named = DeadLetter.objects.filter(pk__in=letter_ids.values()).only("stream_id")
+    # The name is stored beside the headers. If those are large, the page shows the stream's ID instead.
+    named = named.alias(size=select_stored_size("metadata")).filter(size__lte=SMALL_BYTES)
     names = {letter.stream_id: get_stream_name(letter) for letter in named.annotate(stream_name=KT("metadata__stream"))}
     return [
         SubjectStream(
@@ -262,18 +264,17 @@ def get_timeline(rows: Sequence[LetterRow]) -> Timeline:
     occurrences = (
         Occurrence.objects.filter(dead_letter__in=labels)
         .defer("error_text", "last_reported_error", "failure_detail")
-        .annotate(error_prefix=Left("error_text", MAX_TEXT_LENGTH))
+        .annotate(error_prefix=ERROR_START)
         .order_by(Greatest("dead_lettered_at", "recovery_sent_at", "recovery_ended_at").desc(), "-id")
     )[: MAX_EVENTS + 1]
-    # The rows have the latest errors, so only earlier errors need a payload.
     latest = {(row.letter.pk, row.letter.occurrence_count) for row in rows}
-    earlier = {each.dead_letter_id for each in occurrences if (each.dead_letter_id, each.number) not in latest}
-    secrets = load_letter_secrets(earlier, PAGE_SECONDS)
+    earlier = [each for each in occurrences if (each.dead_letter_id, each.number) not in latest]
+    errors = hide_in_letter_errors({(each.dead_letter_id, each.error_prefix or "") for each in earlier})
     for occurrence in occurrences:
         letter_id = occurrence.dead_letter_id
         summary = _("dead-lettered again") if occurrence.number > 1 else _("dead-lettered")
         if (letter_id, occurrence.number) not in latest:
-            error = mask_error_line(secrets[letter_id].hide(occurrence.error_prefix or ""))[:SHOWN_ERROR_LENGTH]
+            error = mask_error_line(errors[letter_id, occurrence.error_prefix or ""])[:SHOWN_ERROR_LENGTH]
             add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary, text=error)
         elif occurrence.number > 1:
             add(letter_id, occurrence.dead_lettered_at, "dead-lettered", summary)

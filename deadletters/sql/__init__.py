@@ -13,6 +13,8 @@ from deadletters import lifecycle
 from deadletters.common.failures.reasons import LOST_WORKER_REASONS
 from deadletters.models import Disposition, RecoveryStatus
 from deadletters.models.activity import ERASED
+from deadletters.models.letters import WAIT_KEY_SQL
+from deadletters.models.sources import WORKER_TIMEOUT
 from deadletters.models.subjects import RULE_POSITION
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.models import InboxMessage, PerspectiveEvent
@@ -40,6 +42,8 @@ FILES = [
     "connectors.sql",
     "receipts.sql",
     "remote.sql",
+    "pollers.sql",
+    "task_counts.sql",
     "emit.sql",
     "rejections.sql",
     "recover.sql",
@@ -55,6 +59,7 @@ FILES = [
     "runs.sql",
     "timeouts.sql",
     "probes.sql",
+    "waits.sql",
 ]
 
 
@@ -69,9 +74,11 @@ def _render_rows(rows: Iterable[Iterable[object]]) -> str:
 CONSTANTS = {
     **QUEUE_CONSTANTS,
     **name_constants(RecoveryStatus, Disposition),
+    "wait_key": WAIT_KEY_SQL,
     "erased": ERASED,
     "rule_position": str(RULE_POSITION),
     "remote_prefix": REMOTE_PREFIX,
+    "worker_timeout": f"interval '{WORKER_TIMEOUT.total_seconds():g} seconds'",
     "lost_worker_reasons": _render_values(LOST_WORKER_REASONS),
     "transitions": _render_rows(
         (row.event, status, row.to_status) for row in lifecycle.TRANSITIONS for status in row.from_statuses

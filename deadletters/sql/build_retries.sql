@@ -57,7 +57,7 @@ BEGIN
     RETURN NOT EXISTS (SELECT FROM deadletters_generations WHERE build = p_build) AND EXISTS (
         SELECT FROM wh_dead_letters l, deadletters_get_restriction(p_letter, p_now) r
          WHERE l.dead_letter_id = p_letter AND r.restriction = 'awaits_build' AND l.generation NOT IN ('', 'unversioned')
-           AND (l.origin IS NULL OR EXISTS (SELECT FROM deadletters_source_workers w WHERE w.source = l.source_table)));
+           AND (l.origin IS NULL OR deadletters_workers_since(l.source_table) IS NOT NULL));
 END $$;
 
 -- Returns the next p_limit groups after p_after in id order. is_due: the group has eligible letters and no build retry

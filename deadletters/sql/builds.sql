@@ -1,11 +1,19 @@
 -- Which builds concern which letters. A group can have letters from several sources, and two sources can both call a
 -- build "1.2". In deadletters_generations, the source '' stands for this project's own workers.
 
+-- Returns when a source's oldest worker was first seen, or NULL if it has none. This is asked for each letter, and reads
+-- one index entry. EXISTS would scan the table for a source without workers if another has most of them. Takes no locks.
+CREATE FUNCTION deadletters_workers_since(p_source text) RETURNS timestamptz
+LANGUAGE plpgsql STABLE{{by_key}} SET enable_sort = off AS $$
+BEGIN
+    RETURN (SELECT w.first_seen_at FROM deadletters_source_workers w WHERE w.source = p_source ORDER BY 1 LIMIT 1);
+END $$;
+
 -- Returns true if a source's letters are handled by this project's builds. That is so unless the source has workers of
 -- its own, or its latest build is one that this project never had. Takes no locks.
 CREATE FUNCTION deadletters_follows_project(p_source text) RETURNS boolean LANGUAGE sql STABLE AS $$
     SELECT NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)
-       AND NOT EXISTS (SELECT FROM deadletters_source_workers w WHERE w.source = p_source)
+       AND deadletters_workers_since(p_source) IS NULL
        AND (SELECT EXISTS (SELECT FROM deadletters_generations p WHERE p.source = '' AND p.build = b.build)
               FROM deadletters_generations b WHERE b.source = p_source ORDER BY b.last_seen_at DESC LIMIT 1) IS NOT FALSE
 $$;
@@ -18,8 +26,7 @@ CREATE FUNCTION deadletters_has_deployed(p_source text, p_build text) RETURNS bo
                       AND (b.source = p_source OR b.source = '' AND (
                            deadletters_follows_project(p_source)
                            OR NOT EXISTS (SELECT FROM deadletters_remote_sources r WHERE r.name = p_source)
-                              AND b.first_seen_at < (SELECT min(w.first_seen_at) FROM deadletters_source_workers w
-                                                      WHERE w.source = p_source))))
+                              AND b.first_seen_at < deadletters_workers_since(p_source))))
 $$;
 
 -- Returns true if a source's build p_build is p_fix, or was first seen after p_fix in the same service.

@@ -373,8 +373,9 @@ LANGUAGE sql AS $$
            CASE WHEN remote.name IS NULL AND task.eta IS NULL THEN l.stream_id END, l.cycle + 1,
            CASE WHEN item.is_canary AND remote.name IS NULL THEN 1 ELSE 3 END,
            coalesce(task.eta, p_now), coalesce(task.eta, p_now), l.dead_letter_id, s.item_id,
-           (SELECT k.build FROM deadletters_source_workers k
-             WHERE k.source = remote.name AND k.build = p_generation AND (task.eta > p_now + {{outcome_timeout}}) IS NOT TRUE LIMIT 1)
+           CASE WHEN p_generation IS NOT NULL AND (task.eta > p_now + {{outcome_timeout}}) IS NOT TRUE
+                 AND remote.name = ANY (ARRAY(SELECT DISTINCT k.source FROM deadletters_source_workers k WHERE k.build = p_generation))
+                THEN p_generation END
       FROM jsonb_to_recordset(p_messages) AS s(dead_letter_id uuid, item_id uuid, source text)
      CROSS JOIN LATERAL (SELECT * FROM wh_dead_letters d WHERE d.dead_letter_id = s.dead_letter_id LIMIT 1) l
       LEFT JOIN LATERAL (SELECT * FROM deadletters_recovery_items i WHERE i.item_id = s.item_id LIMIT 1) item ON true

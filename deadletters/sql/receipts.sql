@@ -118,6 +118,9 @@ RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
 DECLARE
     v_tokens bigint[] := ARRAY(SELECT r.token_id FROM jsonb_to_recordset(p_refusals) AS r(token_id bigint));
     v_letters uuid[] := ARRAY(SELECT t.dead_letter_id FROM deadletters_recovery_tokens t WHERE t.id = ANY (v_tokens));
+    v_unnamed text[] := ARRAY(SELECT DISTINCT r.source FROM jsonb_to_recordset(p_refusals) AS r(source text, build text)
+                               WHERE r.build IS NULL AND r.source IS NOT NULL);
+    v_builds jsonb;
     v_refusal jsonb;
     v_token deadletters_recovery_tokens;
     v_is_lost boolean;
@@ -125,6 +128,11 @@ DECLARE
     v_hold_reason text;
 BEGIN
     PERFORM FROM wh_dead_letters l WHERE l.dead_letter_id = ANY (v_letters) ORDER BY l.dead_letter_id FOR UPDATE;
+    -- The last two builds of a source are enough to tell whether it has had only one since any given time.
+    SELECT jsonb_agg(b) INTO v_builds FROM unnest(v_unnamed) AS s(name), LATERAL (
+        SELECT s.name AS source, w.build,
+               max(w.last_seen_at + CASE WHEN w.is_stopped THEN interval '0' ELSE {{worker_timeout}} + w.heartbeat_delay END) AS live_until
+          FROM deadletters_source_workers w WHERE w.source = s.name GROUP BY w.build ORDER BY live_until DESC LIMIT 2) b;
     FOR v_refusal IN SELECT jsonb_array_elements(p_refusals) LOOP
         UPDATE deadletters_recovery_tokens t
            SET refusal_code = v_refusal ->> 'code', refusal_text = v_refusal ->> 'text',
@@ -132,9 +140,8 @@ BEGIN
                fits_by_name = v_refusal @> '{"fits_by_name": true}',
                -- An older client does not name its build, but there may have been only one since the recovery began.
                refusal_build = coalesce(v_refusal ->> 'build', (
-                   SELECT min(w.build) FROM deadletters_source_workers w
-                    WHERE w.source = v_refusal ->> 'source'
-                      AND w.last_seen_at > t.issued_at - CASE WHEN w.is_stopped THEN interval '0' ELSE interval '1 minute' END
+                   SELECT min(w.build) FROM jsonb_to_recordset(v_builds) AS w(source text, build text, live_until timestamptz)
+                    WHERE w.source = v_refusal ->> 'source' AND w.live_until > t.issued_at
                    HAVING min(w.build) = max(w.build))),
                refused_at = CASE WHEN p_is_from_consumer THEN p_now END
          WHERE t.id = (v_refusal ->> 'token_id')::bigint AND t.refused_at IS NULL

@@ -3,10 +3,34 @@
 -- They are outbox rows in a lane that drainers skip. lease_token is the id of the claim, and instance_id that of the
 -- worker. They have no stream.
 
+-- Waits for the worker's other claims, so that a repeated request finds what the first has leased.
+--
+-- is_described: the worker's row has these destinations and any given brokers. NULL if there is no row.
+-- is_recent: that row was written within p_interval.
+-- is_repeated: the claim already has recoveries.
+-- Locks: an advisory lock for the worker. A row lock would be a write.
+CREATE FUNCTION deadletters_begin_claim(
+    p_source text, p_worker uuid, p_claim uuid, p_destinations text[], p_brokers text[], p_interval interval,
+    OUT is_described boolean, OUT is_recent boolean, OUT is_repeated boolean
+) LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtext('deadletters_claim'), hashtext(p_source || p_worker));
+    SELECT k.destinations = p_destinations AND k.brokers = coalesce(p_brokers, k.brokers),
+           k.last_seen_at > clock_timestamp() - p_interval
+      INTO is_described, is_recent
+      FROM deadletters_source_workers k WHERE k.source = p_source AND k.worker_id = p_worker;
+    is_repeated := EXISTS (
+        SELECT FROM wh_outbox w
+         WHERE w.stream_id IS NULL AND w.processed_at IS NULL AND coalesce(w.destination, '') = '{{remote_prefix}}' || p_source
+           AND w.lease_token = p_claim AND w.instance_id = p_worker);
+END $$;
+
 -- Returns the recoveries that a worker may claim now, oldest first, and whether the claim of each has expired.
 --
--- The caller ends an expired claim. It is returned once its holder has been silent for p_lease, or p_patience after
--- the claim. The worker must itself have been in contact for p_lease: after an outage of the dashboard, every holder
+-- The caller ends an expired claim. It is returned once its holder has been silent for p_silence plus its
+-- heartbeat_delay, or p_patience after the claim.
+--
+-- The claiming worker must itself have been in contact for p_silence: after an outage of the dashboard, every holder
 -- looks silent, and needs time to send its acknowledgements. The same goes for a letter whose broker the worker does
 -- not list, which is left for p_patience to the workers that do.
 --
@@ -15,7 +39,7 @@
 -- because a plan may read more rows than are fetched.
 CREATE FUNCTION deadletters_lock_claimable(
     p_source text, p_worker uuid, p_destinations text[], p_brokers text[], p_limit integer, p_max_bytes bigint,
-    p_lease interval, p_patience interval, p_now timestamptz DEFAULT clock_timestamp()
+    p_lease interval, p_silence interval, p_patience interval, p_now timestamptz DEFAULT clock_timestamp()
 ) RETURNS TABLE (message_id uuid, is_expired boolean) LANGUAGE plpgsql{{by_key}} SET enable_sort = off AS $$
 #variable_conflict use_column
 DECLARE
@@ -33,12 +57,16 @@ DECLARE
          WHERE w.stream_id IS NULL AND w.processed_at IS NULL
            AND (coalesce(w.destination, ''), w.scheduled_for) >= (v_lane, '-infinity')
            AND (coalesce(w.destination, ''), w.scheduled_for) <= (v_lane, p_now)
+           -- The dashboard may have refused the acknowledgement. See connectors/celery/reception.py.
+           AND (w.lease_token IS NULL OR NOT EXISTS (
+                SELECT FROM deadletters_receptions r WHERE r.source = p_source AND r.heard_until < w.lease_expiry + p_lease))
            AND w.event_data ->> 'destination' = ANY (p_destinations)
            AND (w.only_generation IS NULL OR w.only_generation = v_build)
-           AND (w.lease_token IS NULL OR v_is_established AND w.lease_expiry <= p_now AND (
+           AND (w.lease_token IS NULL OR v_is_established AND w.lease_expiry - p_lease <= p_now - p_silence AND (
                 w.lease_expiry - p_lease <= p_now - p_patience OR NOT EXISTS (
                 SELECT FROM deadletters_source_workers k
-                 WHERE k.source = p_source AND k.worker_id = w.instance_id AND k.last_seen_at > p_now - p_lease)))
+                 WHERE k.source = p_source AND k.worker_id = w.instance_id
+                   AND k.last_seen_at + k.heartbeat_delay > p_now - p_silence)))
            AND (w.event_data ->> 'broker' IS NULL OR w.event_data ->> 'broker' = ANY (p_brokers)
                 OR w.event_data ->> 'broker' NOT IN (
                    SELECT unnest(k.brokers) FROM deadletters_source_workers k
@@ -48,7 +76,7 @@ BEGIN
     IF queues_claim_limit_wh_outbox(v_lane, p_limit, p_lease) = 0 THEN
         RETURN;
     END IF;
-    SELECT k.build, k.connected_since <= p_now - p_lease INTO v_build, v_is_established
+    SELECT k.build, k.connected_since <= p_now - p_silence INTO v_build, v_is_established
       FROM deadletters_source_workers k WHERE k.source = p_source AND k.worker_id = p_worker;
 
     FOR v_next IN v_candidates LOOP

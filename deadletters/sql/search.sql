@@ -6,8 +6,8 @@ BEGIN
     INSERT INTO deadletters_search_entries AS e (dead_letter_id) SELECT dead_letter_id FROM new_letters
         ON CONFLICT (dead_letter_id) DO UPDATE
        SET rules_version = DEFAULT, reset_at = clock_timestamp(), error_line = NULL, text = NULL, payload = NULL,
-           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT,
-           subjects_version = CASE e.subjects_version WHEN '' THEN '' ELSE '0' END;
+           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT, has_secrets = DEFAULT, errors = NULL,
+           has_unnamed_arguments = NULL, subjects_version = CASE e.subjects_version WHEN '' THEN '' ELSE '0' END;
     RETURN NULL;
 END $$;
 CREATE TRIGGER deadletters_add_search_entries AFTER INSERT ON wh_dead_letters
@@ -18,8 +18,8 @@ BEGIN
     INSERT INTO deadletters_search_entries AS e (dead_letter_id) VALUES (NEW.dead_letter_id)
         ON CONFLICT (dead_letter_id) DO UPDATE
        SET rules_version = DEFAULT, reset_at = clock_timestamp(), error_line = NULL, text = NULL, payload = NULL,
-           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT,
-           subjects_version = CASE e.subjects_version WHEN '' THEN '' ELSE '0' END;
+           hidden_reason = DEFAULT, attributes = NULL, is_incomplete = DEFAULT, has_secrets = DEFAULT, errors = NULL,
+           has_unnamed_arguments = NULL, subjects_version = CASE e.subjects_version WHEN '' THEN '' ELSE '0' END;
     RETURN NULL;
 END $$;
 -- The source and the message type choose the decoder. The values are not compared, because that would make a move read

@@ -3,16 +3,13 @@
 import os
 import sys
 from collections.abc import Sequence
-from importlib import import_module
 from pathlib import Path
 
 import django
 from django.conf import settings
 from django.core.management import execute_from_command_line
-from granian import Granian
-from granian.constants import Interfaces
 
-from deadletters.standalone import prepare
+from deadletters.standalone import prepare, server
 from deadletters.standalone.embedded.exceptions import StartupError
 from deadletters.standalone.environment import (
     DEFAULT_PORT,
@@ -24,9 +21,6 @@ from deadletters.standalone.environment import (
 )
 from queues.conf import conf
 
-WEB_THREADS = 8
-WSGI_MODULE = "deadletters.standalone.wsgi"
-
 
 def web(*, bind: str | None, port: int | None, workers: int) -> None:
     """Serve the dashboard until SIGINT or SIGTERM. The server starts even if the database is down."""
@@ -34,22 +28,12 @@ def web(*, bind: str | None, port: int | None, workers: int) -> None:
     address = get_bind_address(bind)
     port = port or env.number("DEADLETTERS_PORT", default=DEFAULT_PORT, minimum=1, maximum=65535)
     check_port(address, port)
+    if workers > 1:  # Each thread can hold a database connection.
+        os.environ.setdefault("DEADLETTERS_WEB_THREADS", "12")
     prepare.load_settings()
     django.setup()
     prepare.collect_static(Path(settings.STATIC_ROOT))
-    import_module(WSGI_MODULE)  # Forked workers then share its memory.
-    Granian(
-        f"{WSGI_MODULE}:application",
-        address=address,
-        port=port,
-        interface=Interfaces.WSGI,
-        workers=workers,
-        blocking_threads=WEB_THREADS,
-        websockets=False,
-        respawn_failed_workers=True,
-        workers_kill_timeout=30,
-        log_dictconfig={"loggers": {}, **settings.LOGGING},
-    ).serve()
+    server.serve(address, port, workers)
 
 
 def worker(arguments: Sequence[str]) -> None:

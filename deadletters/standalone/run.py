@@ -37,8 +37,10 @@ from deadletters.standalone.environment import (
 
 READY_TIMEOUT_SECONDS = 60.0
 STOP_SIGNALS: processes.StopSignals = ((signal.SIGTERM, 10), (signal.SIGKILL, 5))
-DEFAULT_VARIABLES = {"CELERY_WORKER_CONCURRENCY": "2"}
-"""A process for each CPU could use up the connections of the embedded PostgreSQL."""
+DEFAULT_VARIABLES = {
+    "CELERY_WORKER_CONCURRENCY": "2",  # A process for each CPU could use up the connections of the embedded PostgreSQL.
+    "MALLOC_ARENA_MAX": "2",  # Otherwise glibc keeps freed memory separately for each thread.
+}
 
 
 def run() -> int:

@@ -75,6 +75,7 @@ INSTALLED_APPS = [
 MIDDLEWARE = [
     "deadletters.web.health.HealthCheckMiddleware",
     "django.middleware.security.SecurityMiddleware",
+    "deadletters.standalone.middleware.WorkerMiddleware",
     "whitenoise.middleware.WhiteNoiseMiddleware",
     "csp.middleware.CSPMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
@@ -242,6 +243,7 @@ DEADLETTERS: dict[str, Any] = {
     "IN_APP_PATHS": env.comma_list("DEADLETTERS_IN_APP_PATHS", []),
     "SECTION_TIMEOUT_SECONDS": env.number("DEADLETTERS_SECTION_TIMEOUT_SECONDS", default=2, minimum=1, maximum=60),
     "PAGE_TIMEOUT_SECONDS": env.number("DEADLETTERS_PAGE_TIMEOUT_SECONDS", default=10, minimum=1, maximum=600),
+    "WEB_THREADS": env.number("DEADLETTERS_WEB_THREADS", default=24, minimum=1, maximum=1000),
     "PROXY_COUNT": env.number("DEADLETTERS_PROXY_COUNT", default=int(HTTPS), minimum=0, maximum=10),
     **_config_file,
 }
@@ -293,6 +295,12 @@ def is_worth_logging(record: logging.LogRecord) -> bool:
     return LOG_LEVEL == "DEBUG" or not record.getMessage().endswith(" (queues.tick)")
 
 
+def is_unexpected_response(record: logging.LogRecord) -> bool:
+    """Return False if a worker was told to wait, which can happen hundreds of times a second, unless at DEBUG."""
+    is_wait = getattr(record, "status_code", None) == 429 and "/api/v1/worker/" in record.getMessage()
+    return LOG_LEVEL == "DEBUG" or not is_wait
+
+
 # The web server pickles this for its workers where they are not forked, as on Python 3.14. It cannot contain a lambda.
 LOGGING = {
     "version": 1,
@@ -306,13 +314,17 @@ LOGGING = {
             else structlog.dev.ConsoleRenderer(colors=False),
         },
     },
-    "filters": {"no_ticks": {"()": "django.utils.log.CallbackFilter", "callback": is_worth_logging}},
+    "filters": {
+        "no_ticks": {"()": "django.utils.log.CallbackFilter", "callback": is_worth_logging},
+        "no_waits": {"()": "django.utils.log.CallbackFilter", "callback": is_unexpected_response},
+    },
     "handlers": {
         # Celery replaces sys.stderr with an object that logs.
         "console": {"class": "logging.StreamHandler", "formatter": "structlog", "stream": "ext://sys.__stderr__"},
     },
     "loggers": {
         "django": {"handlers": []},  # Django's own handler would repeat each record when DEBUG is on.
+        "django.request": {"filters": ["no_waits"]},
         # At DEBUG, these log the secret parts of an alert channel's URL.
         **{name: {"level": "INFO" if LOG_LEVEL == "DEBUG" else LOG_LEVEL} for name in ("apprise", "urllib3")},
         # At INFO, each of these logs a line for every tick, which is 50,000 lines on an idle day.

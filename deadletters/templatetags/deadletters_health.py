@@ -36,13 +36,15 @@ def explain_empty(context: Any, *, needs_grouping: bool = False) -> str:
         return _("Grouping is overdue, so new errors do not appear here.")
     if health.get_delay(Activity.IMPORTS):
         return _("Imports are overdue, so failures may be missing.")
+    if health.behind_sources:
+        return _("The dashboard is behind, so failures may be missing.")
     return ""
 
 
 def _load_health(request: HttpRequest) -> Section[Health]:
     def load() -> Health:
         health = Health()
-        health.problems  # noqa: B018 - its queries need the section's timeout too
+        health.problems, health.behind_sources  # noqa: B018 - their queries need the section's timeout too
         return health
 
     if not hasattr(request, "deadletters_health"):

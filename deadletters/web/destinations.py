@@ -46,7 +46,7 @@ class DestinationForm(VersionedActionForm):
 @require_http_methods(["GET", "HEAD", "POST"])
 @allow_params("destination")
 def choose_for_letter(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
-    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"])
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["edit"], with_payload=False)
     chosen = (letter.origin or {}).get("route", {}).get("chosen", "")
     return _choose(request, letter, letter.source_table, chosen, partial(choose_destination, dead_letter_id=letter.pk))
 
@@ -63,7 +63,7 @@ def choose_for_run(request: HttpRequest, run_id: UUID) -> HttpResponse:
 def _choose(
     request: HttpRequest, target: DeadLetter | RecoveryRun, source: str, chosen: str, save: Callable[..., None]
 ) -> HttpResponse:
-    queues = list_known_queues(source)
+    queues = list_known_queues(source, request.GET.get("destination", chosen))
     initial = {"row_version": target.row_version, "destination": request.GET.get("destination", chosen)}
     form = DestinationForm(request.POST if request.method == "POST" else None, initial=initial, queues=queues)
     if form.is_valid():

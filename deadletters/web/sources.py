@@ -18,6 +18,7 @@ from django.utils.translation import gettext_lazy
 from django.views.decorators.debug import sensitive_variables
 from django.views.decorators.http import require_POST, require_safe
 
+from deadletters.common.text import escape_controls, excerpt
 from deadletters.conf import conf
 from deadletters.connectors.remote import services
 from deadletters.core import permissions
@@ -77,9 +78,9 @@ class RemoveForm(ActionForm):
 
 @require_permission(permissions.VIEW)
 @require_safe
-@allow_params()
+@allow_params("worker")
 def source_list(request: HttpRequest) -> HttpResponse:
-    """Show each source's state, workers and last error."""
+    """Show each source's state, workers and last error. `worker` finds workers by name, queue or build."""
     return _render_list(request, AddSourceForm())
 
 
@@ -165,8 +166,12 @@ def remove(request: HttpRequest, source_name: str) -> HttpResponse:
 
 def _render_list(request: HttpRequest, form: AddSourceForm) -> HttpResponse:
     now = database_now()
+    search = excerpt(escape_controls(request.GET.get("worker", "").strip()), 200)
+    sources = get_sources(now, search=search)
     context = {
-        "sources": get_sources(now),
+        "sources": sources,
+        "search": search,
+        "has_workers": any(source.summary and source.summary.last_seen_at for source in sources),
         "now": now,
         "form": form,
         "can_add": get_allowed_sources(request.user, permissions.ADD_SOURCE).is_all,

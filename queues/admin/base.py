@@ -154,7 +154,8 @@ def masked(name: str, label: str = "", *, limit: int = MAX_TEXT) -> Any:
 def hide_secrets(source: str, rows: Sequence[Any], id_field: str, error_field: str) -> None:
     """Remove the secrets of each row's message from its error, in memory."""
     if store := dead_letter_store():
-        errors = store.hide_secrets(source, [(getattr(row, id_field), getattr(row, error_field)) for row in rows])
+        originals = [(getattr(row, id_field), getattr(row, error_field)) for row in rows]
+        errors = store.hide_secrets(source, originals, for_page=True)
         for row, error in zip(rows, errors, strict=True):
             setattr(row, error_field, error)
 

@@ -152,8 +152,11 @@ class DeadLetterStore(Protocol):
         """Return a dead letter's current body, including edits, or None if the letter does not exist."""
         ...
 
-    def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]]) -> list[str]:
-        """Given (message id, error) pairs, return the errors without the values that are masked in their messages."""
+    def hide_secrets(self, source: str, errors: Sequence[tuple[UUID, str]], *, for_page: bool = False) -> list[str]:
+        """Given (message id, error) pairs, return the errors without the values that are masked in their messages.
+
+        With `for_page`, a notice replaces each error for which a large message would have to be read.
+        """
         ...
 
     def add_rejected(self, messages: Sequence[RejectedMessage]) -> None:

@@ -49,6 +49,8 @@ class Secrets:
 
     def __init__(self, *documents: MaskedJSON) -> None:
         self._masks = [masked for document in documents for masked in document.secrets]
+        self.has_decoder_error = any(document.has_decoder_error for document in documents)
+        """True if another attempt could find more secrets."""
 
     @cached_property
     def _spellings(self) -> set[str]:
@@ -62,6 +64,11 @@ class Secrets:
             if len(value) >= _MIN_LENGTH and not is_empty(value) and not is_known_word(value)
             for spelling in _spell(value)
         }
+
+    @property
+    def is_empty(self) -> bool:
+        """True if `hide` changes no text."""
+        return not self._spellings
 
     def hide(self, text: str) -> str:
         """Return an error without the secrets that it quotes. It must still be masked like any other text."""
@@ -103,6 +110,8 @@ class Secrets:
 
 
 class _UnknownSecrets(Secrets):
+    is_empty = False
+
     def hide(self, text: str) -> str:
         return text and f"{MASK} (hidden: the payload was not read)"
 

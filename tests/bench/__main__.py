@@ -5,10 +5,11 @@ To add a benchmark, write a function that takes a `harness.Bench` and list it be
 
 import platform
 from argparse import ArgumentParser
+from contextlib import ExitStack
 
 from django.utils.module_loading import import_string
 
-from tests.bench.harness import Bench, execute, temporary_project
+from tests.bench.harness import Bench, execute, temporary_project, unwind_on_sigterm
 
 DEFAULT = {
     "inbox_io": "tests.bench.inbox.inbox_io",
@@ -42,7 +43,9 @@ ON_REQUEST = {
     "client_memory": "tests.bench.capture.client_memory",
     "client_latency": "tests.bench.capture.client_latency",
     "django_tasks": "tests.bench.django_tasks.django_tasks",
+    "fleet_pages": "tests.bench.fleet_pages.fleet_pages",
     "growth": "tests.bench.growth.growth",
+    "large_letters": "tests.bench.large_letters.large_letters",
     "mail_outage": "tests.bench.mail_outage.mail_outage",
     "masking": "tests.bench.masking.masking",
     "moves": "tests.bench.moves.moves",
@@ -55,29 +58,52 @@ ON_REQUEST = {
     "subject_backfill": "tests.bench.subject_rules.subject_backfill",
     "subject_rule": "tests.bench.subject_rules.subject_rule",
 }
-BENCHMARKS = DEFAULT | ON_REQUEST
+FLEET = {
+    name: f"tests.bench.fleet.scenarios.{name}"
+    for name in ("fleet", "fleet_idle", "fleet_storm", "fleet_long_tasks", "fleet_outage")
+}
+"""These start `deadletters run`, which has its own database."""
+BENCHMARKS = DEFAULT | ON_REQUEST | FLEET
 
 
 def main() -> None:
     parser = ArgumentParser(prog="python -m tests.bench", description="Run benchmarks in a temporary database.")
-    parser.add_argument("names", nargs="*", help=f"default: {', '.join(DEFAULT)}; also: {', '.join(ON_REQUEST)}")
+    parser.add_argument(
+        "names", nargs="*", help=f"default: {', '.join(DEFAULT)}; also: {', '.join(ON_REQUEST | FLEET)}"
+    )
     parser.add_argument("--repeats", type=int, default=3, help="measurements per case (default: 3)")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the amount of work (default: 1)")
     parser.add_argument("--letters", type=int, default=1_000_000, help="letters to seed (default: 1000000)")
     parser.add_argument(
         "--outage-seconds", type=float, default=Bench.outage_seconds, help="length of mail_outage (default: 600)"
     )
+    fleet = parser.add_argument_group("fleet benchmarks")
+    fleet.add_argument("--time-scale", type=float, default=1, help="multiplies the durations (default: 1)")
+    fleet.add_argument("--web-servers", type=int, default=1, help="number of web servers (default: 1)")
+    fleet.add_argument(
+        "--old", action="append", default=[], choices=["client", "dashboard"], help="use version 0.2.0; repeatable"
+    )
     options = parser.parse_args()
     if unknown := set(options.names) - set(BENCHMARKS):
         parser.error(f"unknown benchmark: {', '.join(sorted(unknown))}")
 
     bench = Bench(
-        repeats=options.repeats, scale=options.scale, letters=options.letters, outage_seconds=options.outage_seconds
+        repeats=options.repeats,
+        scale=options.scale,
+        letters=options.letters,
+        outage_seconds=options.outage_seconds,
+        time_scale=options.time_scale,
+        web_servers=options.web_servers,
+        old=options.old,
     )
-    with temporary_project("tests.bench.settings"):
-        ((version, fsync),) = execute("SELECT current_setting('server_version'), current_setting('fsync')")
-        print(f"Python {platform.python_version()}, PostgreSQL {version}, fsync {fsync}")
-        for name in options.names or DEFAULT:
+    names = options.names or list(DEFAULT)
+    unwind_on_sigterm()
+    with ExitStack() as stack:
+        if set(names) - set(FLEET):
+            stack.enter_context(temporary_project("tests.bench.settings"))
+            ((version, fsync),) = execute("SELECT current_setting('server_version'), current_setting('fsync')")
+            print(f"Python {platform.python_version()}, PostgreSQL {version}, fsync {fsync}")
+        for name in names:
             print(f"\n{name}", flush=True)
             import_string(BENCHMARKS[name])(bench)
 

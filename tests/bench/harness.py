@@ -16,6 +16,9 @@ from urllib.parse import urlsplit
 import django
 from django.db import connection
 
+GUARD_TOLERANCE = 0.8
+"""The share of its recorded speed that a guard must reach. The rest allows for noise."""
+
 
 class Sample(NamedTuple):
     """One measurement, with the peak memory of the largest worker process if there was one."""
@@ -32,6 +35,9 @@ class Bench:
     scale: float
     letters: int
     outage_seconds: float = 600
+    time_scale: float = 1
+    web_servers: int = 1
+    old: Sequence[str] = ()
 
     def size(self, full_size: int) -> int:
         """Return an amount of work, adjusted by `--scale`."""
@@ -64,11 +70,22 @@ class Bench:
         verdict = "met" if value <= at_most and (not at_least or value >= at_least) else "MISSED"
         print(f"  {name:<34}{value:>10,.2f} {unit}, target {target}: {verdict}", flush=True)
 
+    def guard(self, name: str, ratio: float, *, recorded: float, is_time: bool = False) -> None:
+        """Print a ratio of speeds, or of times, that has no target, and whether it is clearly worse than `recorded`."""
+        speed = recorded / ratio if is_time else ratio / recorded
+        verdict = "held" if speed >= GUARD_TOLERANCE else "REGRESSED"
+        print(f"  {name:<34}{ratio:>10,.2f} x, recorded {recorded:g}: {verdict}", flush=True)
+
+
+def unwind_on_sigterm() -> None:
+    """Raise SystemExit, so that workers are stopped."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
+
 
 @contextmanager
 def temporary_project(settings_module: str) -> Iterator[None]:
     """Set up Django with a new database and a scratch directory, BENCH_DIR. Child processes inherit both."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # Unwind, so that workers are stopped.
+    unwind_on_sigterm()
     with tempfile.TemporaryDirectory(prefix="deadletters-bench-") as directory:
         os.environ.update(DJANGO_SETTINGS_MODULE=settings_module, BENCH_DIR=directory)
         django.setup()

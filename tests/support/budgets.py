@@ -18,9 +18,16 @@ AMPLE_SECONDS = 600
 _BUDGETS = (
     "deadletters.admin.policy_terms.COUNT_SECONDS",
     "deadletters.alerts.episodes.CHECK_SECONDS",
+    "deadletters.client.sending.reporter.SEND_SECONDS",
+    "deadletters.client.sending.unsent.READ_SECONDS",
+    "deadletters.connectors.celery.reception.WRITE_TIMEOUT_SECONDS",
     "deadletters.connectors.celery.running.LOST_TASKS_SECONDS",
     "deadletters.connectors.rabbitmq.connector.CONSUMER_CHECK_SECONDS",
+    "deadletters.connectors.remote.admission.STALLED_SECONDS",
+    "deadletters.connectors.remote.batches.LOCK_SECONDS",
     "deadletters.connectors.remote.batches.TIMEOUT_SECONDS",
+    "deadletters.connectors.remote.batches.WSGI_LOCK_SECONDS",
+    "deadletters.connectors.remote.group_commit.WAIT_SECONDS",
     "deadletters.erasure.services.REQUEST_SECONDS",
     "deadletters.groups.queries.message_types.SEARCH_SECONDS",
     "deadletters.groups.refingerprint.CHECK_SECONDS",
@@ -40,7 +47,8 @@ _BUDGETS = (
     "deadletters.recovery.preview.SECTION_TIMEOUT_SECONDS",
     "deadletters.recovery.scheduler.RUN_LOCK_SECONDS",
     "deadletters.recovery.snapshot.TIMEOUT_SECONDS",
-    "deadletters.reports.subject_detail.PAGE_SECONDS",
+    "deadletters.reports.task_patterns.MATCH_SECONDS",
+    "deadletters.standalone.fair_queue.MAX_WAIT_SECONDS",
     "deadletters.subjects.fields.SAMPLE_SECONDS",
     "deadletters.subjects.holds.RULE_SECONDS",
     "deadletters.subjects.scan.ARRIVAL_SECONDS",
@@ -68,6 +76,8 @@ class _QueueSettings(queue_settings.QueueSettings):
 def lift_budgets(patch: pytest.MonkeyPatch) -> None:
     for name in _BUDGETS:
         patch.setattr(name, AMPLE_SECONDS)
+    patch.setattr("deadletters.connectors.remote.upload_pace.FREE_RATE", 1_000_000)  # A quick test is not a flood.
+    patch.setattr("deadletters.connectors.remote.throttle.BURST", 10**9)  # Tests do not wait between requests.
     # The stand-alone product's settings spell out these three defaults.
     patch.delitem(settings.DEADLETTERS, "SECTION_TIMEOUT_SECONDS")
     patch.delitem(settings.DEADLETTERS, "PAGE_TIMEOUT_SECONDS")

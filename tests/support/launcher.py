@@ -40,8 +40,7 @@ def server_pids(data: Path) -> list[int]:
 
 def get_web_command(port: int) -> list[str]:
     """Return the command of a server like that of `deadletters web`, which does not collect the static files first."""
-    options = f"--interface wsgi --port {port} --blocking-threads 8 --log-level warning"
-    return [sys.executable, "-m", "granian", *options.split(), "deadletters.standalone.wsgi:application"]
+    return [sys.executable, "-c", f"from deadletters.standalone.server import serve; serve('127.0.0.1', {port})"]
 
 
 def is_healthy(url: str) -> bool:

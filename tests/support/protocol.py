@@ -11,7 +11,7 @@ from django.urls import reverse
 
 from deadletters.connectors.celery import running
 from deadletters.connectors.remote.tokens import issue_token
-from deadletters.models import DeadLetter, RemoteSource, SourceWorker, TaskDelivery
+from deadletters.models import DeadLetter, Poller, Reception, RemoteSource, SourceWorker, TaskDelivery
 from queues.models import OutboxMessage
 
 
@@ -40,15 +40,25 @@ def pass_time(seconds: float, *in_contact: "RemoteWorker") -> None:
     SourceWorker.objects.update(connected_since=F("connected_since") - delta)
     silent = SourceWorker.objects.exclude(worker_id__in=[worker.id for worker in in_contact])
     silent.update(last_seen_at=F("last_seen_at") - delta)
+    Poller.objects.update(polls_until=F("polls_until") - delta)
 
 
 def check_workers(times: int = running.MISSED_CHECKS, *in_contact: Any, seconds: float = 61) -> None:
     """Look for lost tasks, each time after `seconds` in which only the workers with the given IDs have reported."""
-    delta = timedelta(seconds=seconds)
     for _ in range(times):
-        TaskDelivery.objects.update(reported_at=F("reported_at") - delta, checked_at=F("checked_at") - delta)
-        SourceWorker.objects.exclude(worker_id__in=in_contact).update(last_seen_at=F("last_seen_at") - delta)
+        age_reports(seconds, *in_contact)
         running.find_lost_tasks()
+
+
+def age_reports(seconds: float, *in_contact: Any) -> None:
+    """Move the times of running tasks, checks and workers into the past, except for the workers with the given IDs."""
+    delta = timedelta(seconds=seconds)
+    TaskDelivery.objects.update(reported_at=F("reported_at") - delta, checked_at=F("checked_at") - delta)
+    SourceWorker.objects.exclude(worker_id__in=in_contact).update(last_seen_at=F("last_seen_at") - delta)
+    names = ("heard_until", "checked_at", "reachable_since", "failing_since", "failed_at")
+    for source, urls in Reception.objects.values_list("source", "urls"):
+        aged = {url: used_at - seconds for url, used_at in urls.items()}
+        Reception.objects.filter(source=source).update(urls=aged, **{name: F(name) - delta for name in names})
 
 
 class RemoteWorker:
@@ -79,5 +89,7 @@ class RemoteWorker:
         assert response.status_code == 200, response.content
         return [{**recovery, "claim_id": body["claim_id"]} for recovery in response.json()["recoveries"]]
 
-    def beat(self, **fields: Any) -> None:
-        assert self.post("heartbeats", {"worker_id": self.id, **fields}).json()["source"] == self.source
+    def beat(self, **fields: Any) -> dict[str, Any]:
+        result: dict[str, Any] = self.post("heartbeats", {"worker_id": self.id, **fields}).json()
+        assert result["source"] == self.source
+        return result

@@ -16,6 +16,7 @@ from h2.events import ResponseReceived
 from deadletters.models import RecoveryRun
 from tests.support.api import APIClient
 from tests.support.factories import create_letter, create_run
+from tests.support.launcher import get_web_command
 from tests.support.workers import ROOT, database_url, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -29,7 +30,7 @@ JSON, FORM, MULTIPART = "application/json", "application/x-www-form-urlencoded",
 START_YEAR = 2099
 
 
-@pytest.fixture(scope="module", params=SERVERS)
+@pytest.fixture(scope="module", params=[*SERVERS, "standalone"])
 def server(request, django_db_setup):
     """Start a server on the test database, and yield its name and port."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -40,7 +41,10 @@ def server(request, django_db_setup):
         "DATABASE_URL": database_url(),
         "DEADLETTERS_SECRET_KEY": settings.SECRET_KEY,
     }
-    command = [sys.executable, "-m", *SERVERS[request.param].format(port=port).split()]
+    if request.param == "standalone":
+        command = get_web_command(port)
+    else:
+        command = [sys.executable, "-m", *SERVERS[request.param].format(port=port).split()]
 
     def is_listening():
         with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
@@ -125,7 +129,7 @@ def test_unreadable_body_is_refused_and_a_readable_one_is_applied(server, start_
         return post(port, path, {**headers, "Content-Length": str(len(content)), **changes}, content)
 
     status = post(port, path, {**headers, "Content-Length": str(len(body))}, half, is_cut_off=True)
-    assert status == 400 or name == "asgi"  # Under ASGI, Django does not answer a client that has disconnected.
+    assert status == 400 or name in ("asgi", "standalone")  # Under ASGI, the client counts as disconnected.
     assert post(port, path, {"Content-Length": "many", **headers}, body) == 400
     assert send(half + b"\xff") == 400
     assert send(compressed, Content_Encoding="gzip") == 415
@@ -148,7 +152,7 @@ def test_chunked_body_is_read_or_refused(server, start_request, length):
 
 def test_http2_body_without_a_length_is_read_or_refused(server, start_request):
     (name, port), (path, headers, body) = server, start_request
-    if name == "runserver":
+    if name in ("runserver", "standalone"):
         pytest.skip("needs a server that speaks HTTP/2")
 
     assert_read_or_refused(post_with_http2(port, path, headers, body), name, headers)

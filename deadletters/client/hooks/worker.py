@@ -7,6 +7,7 @@ It therefore writes every record. `attempts` tells it how each task ended.
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import deepcopy
@@ -629,6 +630,7 @@ class CapturingConsumer(Consumer):  # type: ignore[misc]
             _call_before_shutdown(self.deliveries.begin_shutdown)
             self.reporter = Reporter(self.capture, self.dashboard, self)
             self.reporter.start()
+            threading.Thread(target=self.reporter.watch_shutdown, name="deadletters-shutdown", daemon=True).start()
             self.reporter.wait_until_lost_tasks_are_sent()
         return super().create_task_handler(*args, **kwargs)
 

@@ -1,12 +1,13 @@
 """Make requests to a dashboard's API, and explain the errors."""
 
 import json
-import random
 import re
 import ssl
 import time
 from base64 import b64encode
 from contextlib import suppress
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from functools import cached_property
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
@@ -15,6 +16,7 @@ from urllib.parse import unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
 from deadletters.client.logs import log
+from deadletters.client.sending.backoff import MAX_RETRY_AFTER_SECONDS
 from deadletters.client.sending.reporter import DashboardBusy, DashboardError
 from deadletters.common.text import excerpt
 
@@ -30,9 +32,13 @@ MAX_WAIT_SECONDS = 15
 class RequestFailed(DashboardError):
     """A request has failed, perhaps because of its content. `status` is None if there was no response."""
 
-    def __init__(self, message: str, status: int | None = None) -> None:
-        super().__init__(message)
+    def __init__(self, message: str, status: int | None = None, *, retry_after: float = 0) -> None:
+        super().__init__(message, retry_after=retry_after)
         self.status = status
+
+
+class ConnectionLost(RequestFailed):
+    """The connection was refused, or was closed without a response."""
 
 
 class TokenRefused(DashboardError):
@@ -92,7 +98,8 @@ class API:
             ) from None
         except (OSError, HTTPException, ValueError) as error:
             message = f"The dashboard at {self.url} cannot be reached ({excerpt(str(error), 200)})."
-            raise RequestFailed(f"{message} Check DEADLETTERS_URL.") from None
+            error_class = ConnectionLost if isinstance(error, ConnectionError | ssl.SSLError) else RequestFailed
+            raise error_class(f"{message} Check DEADLETTERS_URL.") from None
         if response.status != HTTPStatus.OK:
             raise self._explain(response)
         with suppress(ValueError, RecursionError):
@@ -122,8 +129,7 @@ class API:
     def _explain(self, response: HTTPResponse) -> DashboardError:
         match response.status:
             case HTTPStatus.TOO_MANY_REQUESTS:
-                seconds = read_seconds(response.headers.get("Retry-After"), default=1)
-                return DashboardBusy("The dashboard is busy.", retry_seconds=seconds * random.uniform(0.5, 1))  # noqa: S311
+                return DashboardBusy("The dashboard is busy.", retry_after=_read_retry_after(response))
             case HTTPStatus.UNAUTHORIZED:
                 message = (
                     f"The dashboard at {self.url} does not accept DEADLETTERS_TOKEN. It may be mistyped or revoked."
@@ -138,9 +144,25 @@ class API:
                 advice = "Raise the limit on request bodies in the dashboard's proxy, or its MAX_PAYLOAD_BYTES."
             case _:
                 advice = "See the logs of the dashboard and its proxy."
-        return RequestFailed(
-            f"The dashboard at {self.url} answered with the status {response.status}. {advice}", response.status
-        )
+        message = f"The dashboard at {self.url} answered with the status {response.status}. {advice}"
+        retry_after = _read_retry_after(response) if response.status > HTTPStatus.INTERNAL_SERVER_ERROR else 0
+        return RequestFailed(message, response.status, retry_after=retry_after)
+
+
+def _read_retry_after(response: HTTPResponse) -> float:
+    """Return the seconds that `Retry-After` asks for, or 0. A date is on the server's clock, which may differ."""
+    value = response.headers.get("Retry-After", "")
+    if date := _read_date(value):
+        now = _read_date(response.headers.get("Date", "")) or datetime.now(UTC)
+        return max((date - now).total_seconds(), 0)
+    return read_seconds(value, default=0, maximum=MAX_RETRY_AFTER_SECONDS)
+
+
+def _read_date(value: str) -> datetime | None:
+    with suppress(ValueError, OverflowError):
+        date = parsedate_to_datetime(value)
+        return date.replace(tzinfo=date.tzinfo or UTC)
+    return None
 
 
 def _read(response: HTTPResponse) -> bytes:

@@ -1,10 +1,11 @@
 """The thread that talks to the dashboard, so that tasks never wait for it."""
 
-import json
+import math
+import random
 import threading
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import uuid4
 
@@ -16,10 +17,12 @@ from deadletters.client.logs import log, reset_repeats
 from deadletters.client.messaging.brokers import describe_broker, get_broker_addresses
 from deadletters.client.messaging.messages import MOVES_CHECK
 from deadletters.client.messaging.routes import list_routes
+from deadletters.client.sending.backoff import Backoff
 from deadletters.client.sending.recoveries import list_own_destinations
 from deadletters.client.sending.silent_loggers import describe_silent_loggers
+from deadletters.client.sending.unsent import UnsentLog
 from deadletters.client.storage.capture import Capture
-from deadletters.client.storage.spool import Record, group_records
+from deadletters.client.storage.spool import URGENT_KINDS
 
 if TYPE_CHECKING:
     from deadletters.client.storage.deliveries import Deliveries
@@ -27,11 +30,20 @@ if TYPE_CHECKING:
 POLL_SECONDS = 0.5
 IDLE_CHECK_SECONDS = 0.05
 HEARTBEAT_SECONDS = 20
+MAX_HEARTBEAT_SECONDS = 120
 RETRY_SECONDS = 5
 JOURNAL_SECONDS = 2
 LOSS_WAIT_SECONDS = 5
+SEND_SECONDS = 10
+"""How long records are sent before other requests have their turn."""
+MAX_HEARTBEAT_RETRY_AFTER = 30
+"""After a longer wait, the worker would not count as live."""
 MAX_BUSY_SECONDS = 60
 """Being asked to slow down is a problem only if it lasts this long."""
+MAX_CLAIM_PAUSE_SECONDS = 60
+"""How long a failed recovery that has not been sent stops further claims. It may be impossible to send."""
+STALLED_SECONDS = 2
+"""A stopping worker logs its unsent failures once reporting has not worked for this long."""
 
 Status = dict[str, Any]
 """The content of a heartbeat, as `docs/reference/protocol.md` describes it."""
@@ -41,13 +53,13 @@ class DashboardError(Exception):
     """The dashboard cannot be used at the moment. The message says what to check.
 
     Attributes:
-        retry_seconds: How long to wait before the next attempt.
+        retry_after: The seconds that the response has asked the worker to wait, or 0.
         is_permanent: Waiting is unlikely to help, so a worker that is shutting down does not wait.
     """
 
-    def __init__(self, message: str, *, retry_seconds: float = RETRY_SECONDS, is_permanent: bool = False) -> None:
+    def __init__(self, message: str, *, retry_after: float = 0, is_permanent: bool = False) -> None:
         super().__init__(message)
-        self.retry_seconds, self.is_permanent = retry_seconds, is_permanent
+        self.retry_after, self.is_permanent = retry_after, is_permanent
 
 
 class DashboardBusy(DashboardError):
@@ -59,14 +71,18 @@ class Dashboard(Protocol):
 
     gather_seconds: float
     """The longest time for which the outcomes of recoveries gather into a batch."""
+    heartbeat_seconds: float
+    """The interval that the dashboard has asked for."""
+    next_upload: float
+    """The monotonic time until which the dashboard wants new failures to gather."""
 
     def send_heartbeat(self, status: Status) -> None: ...
 
     def send_records(self, status: Status, seconds: float) -> bool:
         """Send the waiting records, stopping after the batch in which `seconds` pass. Return True if it sent all."""
 
-    def send_running(self, status: Status, records: list[Record]) -> None:
-        """Send copies of running tasks. They are not in the spool, and a refused one is dropped."""
+    def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
+        """Do the same for copies of running tasks, and for any urgent records that `send_records` leaves out."""
 
     def recover(self, status: Status, queues: Sequence[Queue]) -> float:
         """Publish the recoveries that are waiting for a worker. Return the seconds until there may be more."""
@@ -105,24 +121,48 @@ class Reporter(threading.Thread):
         self.status: Status = {}
         self.was_broker_lost = False
         self.next_heartbeat = self.next_recovery = self.next_collection = 0.0
+        self.heartbeat_phase = random.uniform(0, MAX_HEARTBEAT_SECONDS)  # noqa: S311
+        """Spreads the heartbeats of workers that start, or reconnect, together."""
         self.are_all_refused_due = True
         """Whether all refused records are due, as they are when the worker starts and when it stops."""
+        self.heartbeat_backoff = Backoff(max_retry_after=MAX_HEARTBEAT_RETRY_AFTER)
+        self.urgent_backoff = Backoff(max_seconds=RETRY_SECONDS)  # An acknowledgement must arrive within its lease.
+        self.upload_backoff = Backoff()
+        self.claim_backoff = Backoff(max_seconds=RETRY_SECONDS)  # Few workers poll, and recoveries wait for them.
+        self.backoffs = (self.heartbeat_backoff, self.urgent_backoff, self.upload_backoff, self.claim_backoff)
+        self.has_backlog = False
+        self.has_sent_heartbeat = False
+        """Records wait for the first heartbeat, whose response corrects their times."""
+        self.unsent_log = UnsentLog(self.spool)
+        self.deadline = math.inf
 
     def stop(self) -> None:
         """Keep trying until the records so far are sent, for at most `shutdown_seconds`."""
         spool, seconds = self.spool, self.capture.options.shutdown_seconds
+        self.deadline = time.monotonic() + seconds
         self.stopping.set()
         self.capture.wakeup.set()
-        self.join(min(2, seconds))
-        if self.is_alive() and (spool.has_records() or spool.refused_count):
-            # A container's supervisor may not wait for the second message.
+        if not self.is_failing():
+            self.join(min(1, seconds))
+        self.unsent_log.write()  # A container's supervisor may kill the worker at any moment.
+        self.join(min(2, self.deadline - time.monotonic()))
+        if self.is_alive() and self.has_unsent_records():
             log.warning("The shutdown waits for up to %g seconds to send the spool %s.", seconds, spool.directory)
-            self.join(max(seconds - 2, 0))
+            self.join(self.deadline - time.monotonic())
+        self.unsent_log.write()
         spool.sync()
         spool.measure(force=True)
         if count := spool.waiting_count + spool.refused_count:
             message = "Records that were not sent: %d in %s for the next worker, and %d lost with this worker's memory."
             log.error(message, count - spool.count_unwritten(), spool.directory, spool.count_unwritten())
+        elif self.unsent_log.count:
+            log.warning("All records have now been sent.")
+
+    def is_failing(self) -> bool:
+        return any(backoff.is_failing for backoff in self.backoffs)
+
+    def has_unsent_records(self) -> bool:
+        return self.spool.has_records() or self.spool.refused_count > 0
 
     def wait_until_lost_tasks_are_sent(self) -> None:
         """Wait briefly while newly found lost tasks are sent. In a crash loop, the next task kills this worker too."""
@@ -132,6 +172,9 @@ class Reporter(threading.Thread):
 
     def run(self) -> None:
         try:
+            warnings = [*self.capture.find_warnings(), describe_silent_loggers(self.worker.app, self.capture)]
+            for warning in filter(None, warnings):  # The Sources page may be unreachable.
+                log.warning(warning)
             self.report_until_stopped()
         except BaseException as error:
             log.exception("Reporting has stopped. Failures wait in %s until the worker restarts.", self.spool.directory)
@@ -139,28 +182,44 @@ class Reporter(threading.Thread):
                 raise
 
     def report_until_stopped(self) -> None:
-        warnings = [*self.capture.find_warnings(), describe_silent_loggers(self.worker.app, self.capture)]
-        for warning in filter(None, warnings):  # The Sources page may be unreachable.
-            log.warning(warning)
         is_last_pass = False
         while True:
             if self.stopping.is_set() and not is_last_pass:
                 is_last_pass = self.are_all_refused_due = True
             try:
+                if is_last_pass or self.worker.deliveries.is_stopping:
+                    for backoff in self.backoffs:
+                        backoff.begin_shutdown()
                 if self.communicate(is_last_pass=is_last_pass):
                     return
             except Exception as error:
                 problem = self.handle_error(error)
-                if not is_last_pass:
-                    self.stopping.wait(problem.retry_seconds)
-                elif (self.spool.has_records() or self.spool.refused_count) and not problem.is_permanent:
-                    time.sleep(POLL_SECONDS)
-                else:
+                is_worth_waiting = isinstance(problem, DashboardBusy) or self.has_unsent_records()
+                if is_last_pass and (problem.is_permanent or not is_worth_waiting):
                     return
+                time.sleep(IDLE_CHECK_SECONDS if problem is error else POLL_SECONDS)
             else:
                 self.handle_success()
-                if self.capture.wakeup.wait(min(POLL_SECONDS, max(self.next_recovery - time.monotonic(), 0))):
-                    self.gather_outcomes()
+                self.wait_for_work()
+            if self.is_failing() and time.monotonic() > self.deadline:
+                return
+
+    def watch_shutdown(self) -> None:
+        """Log unsent failures while a stopping worker waits for its tasks, because a supervisor may kill it.
+
+        Run this in another thread. The reporter's own thread may wait for a response during the whole grace period.
+        """
+        while not self.stopping.wait(1):
+            is_stalled = time.monotonic() > self.last_success + STALLED_SECONDS
+            if self.worker.deliveries.is_stopping and (is_stalled or self.spool.refused_count):
+                self.unsent_log.write(only_failures=True)
+
+    def wait_for_work(self) -> None:
+        seconds = POLL_SECONDS
+        if not self.stopping.is_set() and self.can_claim():
+            seconds = min(seconds, max(self.next_recovery - time.monotonic(), 0))
+        if self.capture.wakeup.wait(seconds):
+            self.gather_outcomes()
 
     def gather_outcomes(self) -> None:
         """Wait for more outcomes until the worker is idle or a claim is due. A run needs them to send more letters."""
@@ -170,7 +229,10 @@ class Reporter(threading.Thread):
                 return
 
     def communicate(self, *, is_last_pass: bool) -> bool:
-        """Send whatever is due. Return True once the dashboard knows that the worker has stopped."""
+        """Send whatever is due. Return True once the dashboard knows that the worker has stopped.
+
+        An error ends the pass. The next one leaves out that kind of request until its back-off has ended.
+        """
         now, has_outcomes = time.monotonic(), self.capture.wakeup.is_set()
         self.capture.wakeup.clear()
         if self.worker.has_lost_broker() != self.was_broker_lost:
@@ -179,58 +241,91 @@ class Reporter(threading.Thread):
             self.next_collection = now + JOURNAL_SECONDS
             self.worker.deliveries.open_journal()
             self.worker.deliveries.collect(self.spool)
-        if now >= self.next_heartbeat or self.problems:
-            self.send_heartbeat()
-        has_sent_all = self.send_spooled_records(now, has_outcomes=has_outcomes)
-        self.send_running()
-        if not has_sent_all:  # The acknowledgements of new recoveries would have to wait behind the rest.
-            self.capture.wakeup.set()
+        if now >= self.next_heartbeat and not self.heartbeat_backoff.seconds_left:
+            with self.attempt(self.heartbeat_backoff):
+                self.send_heartbeat()
+            self.has_sent_heartbeat = True
+        if not self.has_sent_heartbeat:
+            self.spool.sync()
             return False
-        self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
-        if self.are_all_refused_due:
-            self.are_all_refused_due = False
-            self.capture.wakeup.set()
+        if self.send_records(now, has_outcomes=has_outcomes, is_last_pass=is_last_pass):
+            self.spool.offer_refused(everything=self.are_all_refused_due)  # Only now, so that they hold up no others.
+            if self.are_all_refused_due:
+                self.are_all_refused_due = False
+                self.capture.wakeup.set()
+                return False
+            if is_last_pass:
+                return self.send_last_heartbeats()
+            # The number of waiting records is left to the next heartbeat, because it keeps changing in an incident.
+            reported = (self.status["refused"], self.status["dropped"])
+            if reported != (self.spool.refused_count, self.spool.count_dropped()):  # The Sources page is out of date.
+                self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
+        if not is_last_pass and time.monotonic() >= self.next_recovery and self.can_claim():
+            with self.attempt(self.claim_backoff):
+                self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
+        return False
+
+    @contextmanager
+    def attempt(self, backoff: Backoff) -> Iterator[None]:
+        """Extend a back-off if the block raises an error, and otherwise end it."""
+        removed_count = self.spool.removed_count
+        try:
+            yield
+        except Exception as error:
+            if self.spool.removed_count > removed_count:  # An earlier request of the block has worked.
+                backoff.reset()
+            backoff.add_failure(error.retry_after if isinstance(error, DashboardError) else 0)
+            raise
+        backoff.reset()
+
+    def can_claim(self) -> bool:
+        """Return False if a claim might not be acknowledged in time, or a run has yet to learn that it is failing."""
+        if (
+            not self.has_sent_heartbeat
+            or self.claim_backoff.seconds_left
+            or self.urgent_backoff.seconds_left > RETRY_SECONDS
+        ):
             return False
-        reported = (self.status["spooled"], self.status["refused"], self.status["dropped"])
-        if reported != (0, self.spool.refused_count, self.spool.count_dropped()):  # The Sources page is out of date.
-            self.next_heartbeat = min(self.next_heartbeat, now + RETRY_SECONDS)
-        if is_last_pass:
+        if not (self.urgent_backoff.is_failing or self.upload_backoff.is_failing or self.has_backlog):
+            return True
+        has_failed_recovery = self.spool.has_awaited("failure", max_age=MAX_CLAIM_PAUSE_SECONDS)
+        return not (has_failed_recovery or self.spool.has_awaited("acknowledgement"))
+
+    def send_records(self, now: float, *, has_outcomes: bool, is_last_pass: bool) -> bool:
+        """Send the urgent records and then the others, unless they have to wait. Return True if all have been sent."""
+        deliveries, removed_count = self.worker.deliveries, self.spool.removed_count
+        self.has_backlog = False
+        if self.urgent_backoff.seconds_left:
+            is_waiting = self.spool.has_awaited(*URGENT_KINDS)
+        else:
+            with self.attempt(self.urgent_backoff):
+                is_waiting = self.has_backlog = not self.dashboard.send_urgent(self.status, deliveries, SEND_SECONDS)
+        # A worker that has just found lost tasks may be in a crash loop.
+        may_end_soon = is_last_pass or deliveries.is_stopping or now < deliveries.last_loss + LOSS_WAIT_SECONDS
+        is_due = now >= self.dashboard.next_upload or may_end_soon or self.spool.has_awaited("failure", "success")
+        if is_due and not self.upload_backoff.seconds_left:
+            with self.attempt(self.upload_backoff):
+                if self.spool.has_records() and not self.dashboard.send_records(self.status, SEND_SECONDS):
+                    is_waiting = self.has_backlog = True
+        elif self.spool.has_records():
+            is_waiting = True
+        if self.has_backlog:
+            self.capture.wakeup.set()
+        elif is_waiting:
+            self.spool.sync()
+        if self.spool.removed_count > removed_count:
+            self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
+        return not is_waiting
+
+    def send_last_heartbeats(self) -> bool:
+        """Tell the dashboard that the worker has stopped. Return False if that has to wait."""
+        if self.heartbeat_backoff.seconds_left:
+            return False
+        with self.attempt(self.heartbeat_backoff):
             self.send_heartbeat(is_stopped=True)
             while self.capture.counter.waiting:  # The pool has stopped, so each batch leaves fewer.
                 self.send_heartbeat(is_stopped=True)
-        elif time.monotonic() >= self.next_recovery:
-            self.next_recovery = self.dashboard.recover(self.status, self.worker.get_queues()) + time.monotonic()
-        return is_last_pass
-
-    def send_spooled_records(self, now: float, *, has_outcomes: bool) -> bool:
-        """Send records from the spool. Return True if all have been sent."""
-        if not self.spool.has_records():
-            return True
-        try:
-            has_sent_all = self.dashboard.send_records(self.status, HEARTBEAT_SECONDS / 2)
-        except DashboardError:
-            # Running tasks need no spool, and a busy dashboard takes them. The first error is the one to report.
-            with suppress(DashboardError):
-                self.send_running(counts_failure=False)
-            raise
-        if has_sent_all:
-            self.next_recovery = min(self.next_recovery, now + (0 if has_outcomes else POLL_SECONDS))
-        return has_sent_all
-
-    def send_running(self, *, counts_failure: bool = True) -> None:
-        """Send the running tasks that are due, without delaying the next heartbeat for long."""
-        deliveries, deadline = self.worker.deliveries, time.monotonic() + HEARTBEAT_SECONDS / 2
-        records = (record | {"worker_id": self.worker_id} for record in deliveries.describe_running())
-        for batch in group_records((record["record_id"], json.dumps(record).encode()) for record in records):
-            try:
-                self.dashboard.send_running(self.status, batch)
-            except Exception as error:
-                if counts_failure and not isinstance(error, DashboardBusy):
-                    deliveries.count_report(batch, is_sent=False)
-                raise
-            deliveries.count_report(batch, is_sent=True)
-            if time.monotonic() > deadline:
-                break
+        return True
 
     def send_heartbeat(self, *, is_stopped: bool = False) -> None:
         self.spool.measure(force=is_stopped)
@@ -252,6 +347,7 @@ class Reporter(threading.Thread):
             "dropped": self.spool.count_dropped(),
             "warnings": [*self.capture.find_warnings(), *filter(None, errors)],
             "is_stopped": is_stopped,
+            "has_broker": not self.was_broker_lost,
             "checks": ["signature", MOVES_CHECK, check_task.NAME],
             "fail_on_logged_error": list(self.capture.options.fail_on_logged_error),
             "fail_on_logged_exception": self.capture.options.fail_on_logged_exception,
@@ -266,7 +362,9 @@ class Reporter(threading.Thread):
             self.worker.deliveries.collect_others()
             self.capture.adopt_records()  # Only now, because a worker with a wrong URL or token must take nothing.
         have_warnings_changed = self.capture.uncertain_spools != uncertain_spools
-        self.next_heartbeat = time.monotonic() + (0 if have_warnings_changed else HEARTBEAT_SECONDS)
+        now = time.monotonic()
+        seconds = self.dashboard.heartbeat_seconds - (now - self.heartbeat_phase) % self.dashboard.heartbeat_seconds
+        self.next_heartbeat = now + (0 if have_warnings_changed else seconds)
 
     def handle_error(self, error: Exception) -> DashboardError:
         """Log an error unless it has been logged before, and prepare the records for a wait."""
@@ -283,8 +381,12 @@ class Reporter(threading.Thread):
         return problem
 
     def handle_success(self) -> None:
+        if self.is_failing():  # The pass has left out the request that fails.
+            return
         self.last_success = time.monotonic()
         if self.problems:
             reset_repeats()  # Each outage is logged only once, so its line must not count as a repeat.
             log.warning("Reporting to the dashboard works again.")
-            self.problems, self.next_heartbeat = {}, 0
+            if self.problems.keys() & self.status.get("warnings", []):  # The Sources page shows the problem.
+                self.next_heartbeat = min(self.next_heartbeat, time.monotonic() + RETRY_SECONDS)
+            self.problems = {}

@@ -44,7 +44,6 @@ from deadletters.common.failures.warnings import (
 )
 
 LONG_RUNNING_SECONDS = 3
-MAX_REPORT_ATTEMPTS = 3
 WARNING_SECONDS = 3600
 MIN_LOST_PROCESSES = 3
 """A task that Celery requeues after losing its pool process gets a letter from this death on."""
@@ -67,7 +66,7 @@ class Delivery:
         values: The content of its journal entry.
         slot: None if the entry could not be written, or has been erased.
         is_reported: Whether the dashboard may have a copy.
-        attempts_left: How often sending that copy may still be tried.
+        is_answered: Whether the dashboard has stored or refused that copy.
     """
 
     record_id: str
@@ -75,7 +74,7 @@ class Delivery:
     values: dict[str, Any]
     slot: Slot | None = None
     is_reported: bool = False
-    attempts_left: int = MAX_REPORT_ATTEMPTS
+    is_answered: bool = False
 
 
 class Deliveries:
@@ -83,6 +82,7 @@ class Deliveries:
 
     Attributes:
         worker: The facts about this worker that another one, perhaps with other code, needs for its letters.
+        long_tasks: The names of the tasks whose latest run was long.
         last_loss: The monotonic time when this worker last found a lost task.
     """
 
@@ -97,6 +97,7 @@ class Deliveries:
         self.deaths = Deaths(capture.spool.directory / DIRECTORY_NAME)
         self.journal: Journal | None = None
         self.active: dict[str, Delivery] = {}
+        self.long_tasks: set[str] = set()
         self._warnings: dict[str, tuple[str, float]] = {}
         self.is_stopping = False
         self.last_loss = float("-inf")
@@ -125,8 +126,14 @@ class Deliveries:
         """Erase a delivery here and on the dashboard. Its failure or receipt must be in the spool already."""
         if self.active.pop(delivery.record_id, None) is None:
             return
+        task_name, task_id, _ = delivery.values["task"]
+        self.long_tasks.discard(task_name)
         if delivery.is_reported:
-            self.capture.spool.add(_describe_end(delivery.values, state, has_logged_problem=has_logged_problem))
+            record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
+            # If the record overtook the task's failure, and the machine were then lost, there would be no letter.
+            self.capture.spool.add(record, can_wait=task_id in self.capture.failed_ids)
+            if _has_run_long(delivery.request()):
+                self.long_tasks.add(task_name)
         slot, delivery.slot = delivery.slot, None
         if slot and (current := self.journal) and slot[0] == current.path:
             try:
@@ -149,27 +156,33 @@ class Deliveries:
             with suppress(OSError):
                 Path(self.journal.path).unlink()
 
-    def describe_running(self) -> Iterator[Record]:
-        """Yield a record for each task that is due to be copied to the dashboard."""
+    def describe_running(self, *, early: bool = False) -> Iterator[Record]:
+        """Yield a record for each task that is due to be copied to the dashboard, or with `early` is likely to be."""
+        expected = self.long_tasks if early else set()
         for delivery in self.active.copy().values():
             request = delivery.request()
             if request is None:  # A pool silently drops its waiting requests when the broker's connection is lost.
                 self.end(delivery, states.RETRY)
             elif (
                 self.capture.options.report_running
-                and delivery.attempts_left
+                and not delivery.is_answered
                 and request.time_start
-                and (self.is_stopping or time.time() - request.time_start >= LONG_RUNNING_SECONDS)
+                and (self.is_stopping or _has_run_long(request) or delivery.values["task"][0] in expected)
             ):
                 delivery.is_reported = True  # First, because the task can end at any moment.
                 if delivery.record_id in self.active:
                     entry = Entry(delivery.values, is_acknowledged=request.message.acknowledged)
                     yield self._describe(entry, self.worker, request.message.payload) | {"kind": "running"}
 
-    def count_report(self, records: list[Record], *, is_sent: bool) -> None:
-        """Note an attempt to send records of `describe_running`."""
+    def read_running(self, worker_id: str, *, early: bool = False) -> Iterator[tuple[str, bytes]]:
+        """Yield the name and the content of each record of `describe_running`."""
+        for record in self.describe_running(early=early):
+            yield record["record_id"], json.dumps(record | {"worker_id": worker_id}).encode()
+
+    def mark_answered(self, records: list[Record]) -> None:
+        """Stop offering records of `describe_running`, because the dashboard has stored or refused them."""
         for delivery in filter(None, (self.active.get(record["record_id"]) for record in records)):
-            delivery.attempts_left = 0 if is_sent else delivery.attempts_left - 1
+            delivery.is_answered = True
 
     def count_lost_process(self, delivery: Delivery, payload: Any) -> None:
         """Count the death of a pool process whose task Celery requeues, which it does without a limit."""
@@ -306,6 +319,10 @@ def _prepare_directory(spool: Spool) -> Path:
     spool.prepare_directory()
     Spool(spool.directory / DIRECTORY_NAME, 0).prepare_directory()
     return spool.directory / DIRECTORY_NAME
+
+
+def _has_run_long(request: Request | None) -> bool:
+    return bool(request and request.time_start and time.time() - request.time_start >= LONG_RUNNING_SECONDS)
 
 
 def _get_start(values: dict[str, Any]) -> str:

@@ -11,7 +11,7 @@ import tempfile
 import time
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,13 @@ MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS = 5, 3600
 """A refused record is offered again at growing intervals, because the dashboard may have been fixed or upgraded."""
 ABANDONED_SECONDS = 600
 """A temporary file of this age belongs to a process that was killed before it could rename the file."""
+URGENT_KINDS = ("acknowledgement", "receipt", "retry", "refusal", "ended")
+"""These records are small and cheap to store. They may overtake failures that have to wait."""
+MAX_AWAITED = 10_000
+MAX_LOGGED = 1_000
+"""The most records that the log names at a shutdown, and the most lost ones of a kind within `LOSS_LOG_SECONDS`."""
+LOSS_LOG_SECONDS = 60
+MAX_NAME_LENGTH = 200
 
 _WAITING, _REFUSED, _INCOMPLETE = ".json", ".refused", ".tmp"
 RECORD_ID = r"\d{19}-[0-9a-f]{32}"
@@ -51,28 +58,33 @@ class Spool:
     Attributes:
         max_bytes: The limit for all records. Workers that share the directory can exceed it until they next `measure`.
         waiting_count, refused_count: The numbers of records. Only `measure` makes them exact.
+        removed_count: The number of records that this process has removed, because the dashboard has them.
         write_error: Why the directory could not be written at the last attempt, or "".
     """
 
     def __init__(self, directory: Path, max_bytes: int) -> None:
         self.directory = directory
         self.max_bytes = max_bytes
-        self.waiting_count = self.refused_count = 0
+        self.waiting_count = self.refused_count = self.removed_count = 0
         self.write_error = ""
         self._size = self._dropped_count = 0
         self._next_measurement = 0.0
         self._is_path_checked = False
+        self._recent_losses, self._losses_expire_at = Counter[str](), 0.0
+        self._awaited: dict[str, str] = {}
+        """The kinds of this process's records on which the dashboard waits, to find them without reading a backlog."""
         self._unsynced: set[str] = set()
         self._unwritten: dict[str, bytes] = {}
         self._unwritten_refused: set[str] = set()
         self._refusals: dict[str, tuple[float, float]] = {}
         """The interval and the time of the next offer, for each record that this process has had refused."""
 
-    def add(self, record: Record, *, sync: bool = False) -> None:
+    def add(self, record: Record, *, sync: bool = False, can_wait: bool = False) -> None:
         """Store a record, in memory if the disk cannot be written. If there is no room, log and count its loss.
 
         The record outlives the process. With `sync`, it also outlives a power cut. Otherwise it is about to be sent,
-        and waiting for the disk would hold up the whole worker.
+        and waiting for the disk would hold up the whole worker. A record that `can_wait` is sent in order, at the pace
+        that the dashboard sets. So is every failure, unless it ends a recovery.
         """
         name, content = create_record_id(), json.dumps(record).encode()
         limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
@@ -93,6 +105,9 @@ class Spool:
             self._note_write_error(error)
         self._size += len(content)
         self.waiting_count += 1
+        is_awaited = not can_wait and (record["kind"] != "failure" or record.get("token"))
+        if is_awaited and len(self._awaited) < MAX_AWAITED:
+            self._awaited[name] = record["kind"]
 
     def store(self, record: Record) -> None:
         """Force a record to the disk, under its `record_id` if it has one, or else raise OSError and keep nothing."""
@@ -140,7 +155,12 @@ class Spool:
         self.write_error = text
 
     def _drop(self, record: Record, reason: str) -> None:
-        log.error("A record (%s) is lost, because %s.", describe(record), reason)
+        if time.monotonic() >= self._losses_expire_at:
+            self._recent_losses, self._losses_expire_at = Counter(), time.monotonic() + LOSS_LOG_SECONDS
+        self._recent_losses[record["kind"]] += 1
+        if (count := self._recent_losses[record["kind"]]) <= MAX_LOGGED:
+            note = " For up to a minute, further losses are only counted." if count == MAX_LOGGED else ""
+            log.error("A record (%s) is lost, because %s.%s", describe(record), reason, note)
         try:
             self.prepare_directory()
             with open(self.directory / _DROPPED, "ab", opener=open_own) as file:
@@ -205,15 +225,55 @@ class Spool:
         """Return the number of records that only this process has, in its memory."""
         return len(self._unwritten)
 
-    def read_batches(self) -> Iterator[list[Record]]:
-        """Yield the waiting records, oldest first. Raises OSError if the directory is unusable."""
-        unwritten = self._unwritten.copy().items()
-        yield from group_records((name, content) for name, content in unwritten if name not in self._unwritten_refused)
-        self.prepare_directory()
-        yield from group_records(self._read_files())
+    def contains(self, name: str) -> bool:
+        """Return True if a record is waiting or refused. Another worker on this host may have sent it."""
+        paths = (self.directory / (name + suffix) for suffix in (_WAITING, _REFUSED))
+        return name in self._unwritten or any(os.access(path, os.F_OK) for path in paths)
 
-    def _read_files(self) -> Iterator[tuple[str, bytes]]:
-        for name, suffix in self._list_in_order():
+    def has_awaited(self, *kinds: str, max_age: float = math.inf) -> bool:
+        """Return True if the dashboard waits for such a record, added by this process within `max_age` seconds."""
+        cutoff = time.time_ns() - max_age * 10**9
+        return any(int(name.partition("-")[0]) > cutoff for name in self._list_awaited(kinds))
+
+    def _list_awaited(self, kinds: Container[str]) -> Iterator[str]:
+        for name in [name for name, kind in self._awaited.copy().items() if kind in kinds]:
+            if name in self._unwritten or os.access(self.directory / (name + _WAITING), os.F_OK):
+                yield name
+            else:
+                self._awaited.pop(name, None)
+
+    def read_urgent(self) -> Iterator[tuple[str, bytes]]:
+        """Yield the name and the content of each awaited record that may overtake the others, oldest first."""
+        for name in self._list_awaited(URGENT_KINDS):
+            if content := self._unwritten.get(name):
+                yield name, content
+            else:
+                yield from self._read_files([(name, _WAITING)])
+
+    def read_batches(self, *, with_urgent: bool = True) -> Iterator[list[Record]]:
+        """Yield the waiting records, oldest first. Raises OSError if the directory is unusable."""
+
+        def is_wanted(name: str) -> bool:
+            return name not in self._unwritten_refused and (with_urgent or self._awaited.get(name) not in URGENT_KINDS)
+
+        yield from group_records((name, content) for name, content in self._unwritten.copy().items() if is_wanted(name))
+        self.prepare_directory()
+        yield from group_records(self._read_files(file for file in self._list_in_order() if is_wanted(file[0])))
+
+    def read_unsent(self, skip: Container[str]) -> Iterator[Record]:
+        """Yield the waiting and the refused records, except those named in `skip`. Those in memory come first."""
+        for name, content in self._unwritten.copy().items():
+            if name not in skip:
+                yield _parse(name, content)
+        names = (name for name, _ in self._scan(_WAITING, _REFUSED, _INCOMPLETE) if name not in skip)
+        for name in heapq.nsmallest(PAGE_SIZE, names):
+            for suffix in (_WAITING, _REFUSED, _INCOMPLETE):  # The reporter may have renamed the file since the scan.
+                with suppress(OSError):
+                    yield _parse(name, read_own_file(self.directory / (name + suffix)))
+                    break
+
+    def _read_files(self, files: Iterable[tuple[str, str]]) -> Iterator[tuple[str, bytes]]:
+        for name, suffix in files:
             try:
                 content = read_own_file(self.directory / (name + suffix))
             except FileNotFoundError:
@@ -239,6 +299,8 @@ class Spool:
         for name in (record["record_id"] for record in records):
             self._unsynced.discard(name)
             self._refusals.pop(name, None)
+            self._awaited.pop(name, None)
+            self.removed_count += 1
             self.waiting_count = max(self.waiting_count - 1, 0)
             if content := self._unwritten.pop(name, None):
                 self._size -= len(content)
@@ -252,6 +314,7 @@ class Spool:
     def set_aside(self, record: Record) -> bool:
         """Keep a refused record out of the batches until it is offered again. Return True for its first refusal."""
         name = record["record_id"]
+        self._awaited.pop(name, None)
         previous, _ = self._refusals.get(name, (0, 0))
         interval = min(2 * previous or MIN_REFUSED_SECONDS, MAX_REFUSED_SECONDS)
         self._refusals[name] = interval, time.monotonic() + interval
@@ -369,8 +432,22 @@ def scan_records_before(directory: Path, timestamp: float) -> Iterator[tuple[str
 
 def describe(record: Record) -> str:
     """Name a record in a log line, such as "failure of charge[42]"."""
-    task = f" of {record['type']}[{record.get('id') or ''}]" if "type" in record else ""
-    return f"{record.get('kind')}{task}"
+    kind, task, task_id = (_escape(record.get(field)) for field in ("kind", "type", "id"))
+    return f"{kind} of {task}[{task_id}]" if task or task_id else kind
+
+
+def _escape(name: object) -> str:
+    """Whoever publishes a message chooses its name and ID, which must not forge a line or another task in the log."""
+    text = str(name)[:MAX_NAME_LENGTH] if isinstance(name, str | int) else ""
+    escaped = (char if char.isprintable() and char not in "[]" else f"\\u{ord(char):04x}" for char in text)
+    return "".join(escaped)[:MAX_NAME_LENGTH]
+
+
+def _parse(name: str, content: bytes) -> Record:
+    try:
+        return {**json.loads(content), "record_id": name}
+    except (ValueError, TypeError, RecursionError):
+        return wrap_damaged(name, content)
 
 
 def wrap_damaged(name: str, content: bytes) -> Record:
@@ -395,10 +472,7 @@ def group_records(contents: Iterable[tuple[str, bytes]]) -> Iterator[list[Record
         if batch and (len(batch) == BATCH_SIZE or size + length > BATCH_BYTES):
             yield batch
             batch, size = [], 0
-        try:
-            batch.append({**json.loads(content), "record_id": name})
-        except (ValueError, TypeError, RecursionError):
-            batch.append(wrap_damaged(name, content))
+        batch.append(_parse(name, content))
         size += length
     if batch:
         yield batch

@@ -4,12 +4,13 @@ The code that runs in the worker is that of `deadletters.client`. Only the way t
 """
 
 import json
+import time
 from base64 import b64encode
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from celery import Celery, current_app
@@ -22,7 +23,7 @@ from deadletters.client.sending import recoveries
 from deadletters.client.sending.reporter import HEARTBEAT_SECONDS, DashboardError, Status
 from deadletters.client.storage.capture import Capture, Options
 from deadletters.client.storage.directories import hash_values
-from deadletters.client.storage.spool import Record, read_own_file, scan_records, wrap_damaged
+from deadletters.client.storage.spool import Record, group_records, read_own_file, scan_records, wrap_damaged
 from deadletters.common.exceptions import Unpublishable
 from deadletters.connectors import Batch, ConnectorError, Redelivery, SourceKind
 from deadletters.connectors.celery.heartbeats import save_heartbeat
@@ -36,6 +37,9 @@ from queues.db import use_unpooled_connection
 from queues.masking.text import mask_and_truncate
 from queues.models import ServiceInstance
 from queues.transports.kombu import borrow_publisher
+
+if TYPE_CHECKING:
+    from deadletters.client.storage.deliveries import Deliveries
 
 _OWN_TASKS = ("celery.", "deadletters.", "queues.")
 
@@ -102,7 +106,9 @@ class CeleryConnector(WorkerConnector):
 class LocalDashboard:
     """Writes a worker's heartbeats and records to the database. See `deadletters.client.sending.reporter.Dashboard`."""
 
+    heartbeat_seconds: float = HEARTBEAT_SECONDS
     gather_seconds = 0.5  # Each batch opens a connection, in which PostgreSQL plans its statements afresh.
+    next_upload = 0.0
 
     def __init__(self, connector: CeleryConnector, app: Celery) -> None:
         self.connector, self.app = connector, app
@@ -126,7 +132,17 @@ class LocalDashboard:
         with _use_database():
             return not run_import(self.connector, seconds=seconds).has_more
 
-    def send_running(self, _status: Status, records: Sequence[Record]) -> None:
+    def send_urgent(self, status: Status, deliveries: "Deliveries", seconds: float) -> bool:
+        """Send only the running tasks. The database sets no pace, so no record needs to overtake the spool."""
+        deadline = time.monotonic() + seconds
+        for batch in group_records(deliveries.read_running(status["worker_id"])):
+            self.send_running(batch)
+            deliveries.mark_answered(batch)
+            if time.monotonic() > deadline:
+                return False
+        return True
+
+    def send_running(self, records: Sequence[Record]) -> None:
         if not self.runs_application_tasks() and all(record["type"].startswith(_OWN_TASKS) for record in records):
             return
         self.has_reported_tasks = True  # Without heartbeats, the worker would count as dead.

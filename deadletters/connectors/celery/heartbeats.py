@@ -1,27 +1,37 @@
 """Record the heartbeats of the workers that capture failures."""
 
+import json
 from collections.abc import Callable, Mapping
 from datetime import timedelta
+from hashlib import sha256
 from itertools import islice
 from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Case, F, When
-from django.db.models.functions import Now
+from django.db.models import Case, Exists, OuterRef, Q, When, Window
+from django.db.models.functions import RowNumber
 
 from deadletters.client.messaging.routes import MAX_ROUTES
+from deadletters.common.heartbeats import DESCRIPTION_FIELDS
 from deadletters.common.text import escape_controls, excerpt
 from deadletters.connectors.celery.task_counts import add_counts
 from deadletters.connectors.importing.matching import MAX_TYPE_LENGTH
 from deadletters.connectors.importing.records import MAX_WARNINGS
 from deadletters.connectors.importing.rows import MAX_BUILD_LENGTH
-from deadletters.models import SourceWorker
-from deadletters.models.sources import IS_LIVE, WORKER_TIMEOUT
+from deadletters.models import Poller, SourceWorker, TaskDelivery
+from deadletters.models.reception import HEARD_UNTIL
+from deadletters.models.sources import WORKER_TIMEOUT
+from queues.conf import conf
+from queues.db import execute, fetch_value
 from queues.masking.text import mask_and_truncate, mask_tokens
 
-MAX_WORKERS = 1_000
-"""The most rows for one source."""
+MAX_GONE_WORKERS = 1_000
+"""How many of a source's workers are remembered after they have stopped, or have been silent for `GONE_AFTER`."""
+GONE_AFTER = timedelta(minutes=10)
+PRUNE_EVERY = 100
+"""One new worker in this many deletes the surplus, so that a deployment does not rank the rows for each worker."""
+MAX_PRUNED = 1_000
 MAX_DESTINATIONS = 1_000
 MAX_BROKERS = 50
 MAX_PATTERNS = 200
@@ -29,7 +39,8 @@ MAX_PATTERNS = 200
 TRANSIT_SECONDS = 5
 """Added to the age of counts, for the request's journey and for a worker's clock that is slightly behind."""
 
-_MAX_COUNT = 10**15  # The sum over a source's workers still fits a bigint.
+_MAX_COUNT = 10**12  # The sum over a source's workers still fits a bigint.
+_MAX_SEQUENCE = 10**15
 
 
 def _clean(text: str, limit: int = 1_000) -> str:
@@ -57,36 +68,86 @@ _CLEANERS: Mapping[str, Callable[[Any], Any]] = {
     "is_stopped": bool,
 }
 
+_STATE_FIELDS = ("spooled", "refused", "dropped", "warnings", "is_stopped")
 
-def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_TIMEOUT, **status: Any) -> None:
-    """Create or update a worker's row, and add its `task_counts`.
+# Every heartbeat runs these, and the ORM would take longer to build them than PostgreSQL takes to run them.
+_UPDATE_SQL = """
+UPDATE deadletters_source_workers
+   SET spooled = coalesce(%(spooled)s, spooled), refused = coalesce(%(refused)s, refused),
+       dropped = coalesce(%(dropped)s, dropped), warnings = coalesce(%(warnings)s::text[], warnings),
+       is_stopped = coalesce(%(is_stopped)s, is_stopped), last_seen_at = statement_timestamp(),
+       connected_since = CASE WHEN last_seen_at + heartbeat_delay < statement_timestamp() - %(max_gap)s
+                              THEN statement_timestamp() ELSE connected_since END
+ WHERE source = %(source)s AND worker_id = %(worker_id)s AND (description_digest = %(digest)s) IS NOT FALSE
+RETURNING coalesce(counts_sequence, -1)
+"""
+_SEQUENCE_SQL = "UPDATE deadletters_source_workers SET counts_sequence = %s WHERE source = %s AND worker_id = %s"
+
+
+def clean_status(status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return reported fields of `SourceWorker` as they are stored: truncated, escaped and masked."""
+    return {name: _CLEANERS[name](value) for name, value in status.items()}
+
+
+@transaction.atomic(savepoint=False)
+def save_heartbeat(source: str, *, worker_id: UUID, max_gap: timedelta = WORKER_TIMEOUT, **status: Any) -> str | None:
+    """Create or update a worker's row, and add its `task_counts`. An unchanged description is not stored again.
 
     Args:
         source: The name of the remote source or the connector.
         worker_id: The id of this run of the worker.
         max_gap: After a longer time without a request, `connected_since` starts again.
-        status: Fields of `SourceWorker` that the worker has reported. They are truncated, escaped and masked.
+        status: The other fields of the heartbeat. A `description_id` can replace all `DESCRIPTION_FIELDS`.
+
+    Returns:
+        The `description_id`, if there is one. If a given one is out of date, nothing is saved and this returns None.
     """
-    sequence, counts = status.pop("counts_sequence", None), status.pop("task_counts", None)
-    age = max(status.pop("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS
-    _save_worker(source, worker_id, max_gap, {name: _CLEANERS[name](value) for name, value in status.items()})
-    if sequence is not None:
-        sequence = min(max(sequence, 0), _MAX_COUNT)
-        worker = SourceWorker.objects.filter(source=source, worker_id=worker_id)
-        with transaction.atomic():  # A repeated heartbeat waits for the first, and then updates nothing.
-            if worker.exclude(counts_sequence__gte=sequence).update(counts_sequence=sequence) and counts:
-                add_counts(source, counts, age)
+    description = {name: status[name] for name in DESCRIPTION_FIELDS if name in status}
+    description_id = _hash(description) if description else status.get("description_id")
+    masking = [conf().mask_keys, conf().mask_exempt_keys, conf().mask_patterns]
+    digest = _hash([description_id, masking]) if description_id else None
+    params = dict.fromkeys(_STATE_FIELDS) | {"source": source, "worker_id": worker_id, "max_gap": max_gap}
+    params |= clean_status({name: status[name] for name in _STATE_FIELDS if name in status}) | {"digest": digest}
+
+    # This locks the row, so a repeated heartbeat waits for the first, and then adds no counts.
+    last_sequence = fetch_value(_UPDATE_SQL, params)
+    if last_sequence is None:
+        if description_id and not description:
+            return None
+        values = clean_status(description) | {"description_digest": digest or ""}
+        worker, is_new = SourceWorker.objects.defer("routes").update_or_create(
+            values, source=source, worker_id=worker_id
+        )
+        last_sequence = fetch_value(_UPDATE_SQL, params)
+        if is_new and worker.pk % PRUNE_EVERY == 0:
+            _prune_workers()
+
+    if (
+        "counts_sequence" in status
+        and (sequence := min(max(status["counts_sequence"], 0), _MAX_SEQUENCE)) > last_sequence
+    ):
+        execute(_SEQUENCE_SQL, [sequence, source, worker_id])
+        if counts := status.get("task_counts"):
+            add_counts(source, counts, max(status.get("counts_age", WORKER_TIMEOUT.seconds), 0) + TRANSIT_SECONDS)
+    return description_id
 
 
-def _save_worker(source: str, worker_id: UUID, max_gap: timedelta, values: Mapping[str, Any]) -> None:
-    workers = SourceWorker.objects.filter(source=source)
-    connected_since = Case(When(last_seen_at__lt=Now() - max_gap, then=Now()), default=F("connected_since"))
-    if workers.filter(worker_id=worker_id).update(**values, last_seen_at=Now(), connected_since=connected_since):
-        return
-    SourceWorker.objects.bulk_create(
-        [SourceWorker(source=source, worker_id=worker_id, **values)], ignore_conflicts=True
+def _hash(value: object) -> str:
+    return sha256(json.dumps(value).encode()).hexdigest()
+
+
+def _prune_workers() -> None:
+    """Delete each source's surplus of gone workers, and the places of pollers that are not live. Skips locked rows."""
+    # The row of a worker with running tasks is evidence in the decision on its death.
+    running = TaskDelivery.objects.running().exclude(worker_id=None).values("worker_id")
+    gone = SourceWorker.objects.filter(Q(is_stopped=True) | Q(last_seen_at__lt=HEARD_UNTIL - GONE_AFTER))
+    # Workers that have lost records are kept first, because they must stay visible.
+    order: list[Case | str] = [Case(When(dropped__gt=0, then=0), default=1), "-last_seen_at"]
+    ranked = gone.exclude(worker_id__in=running).annotate(
+        number=Window(RowNumber(), partition_by="source", order_by=order)
     )
-    # Live workers are kept first, and then those that have lost records, which must stay visible.
-    ranked = workers.order_by(Case(When(IS_LIVE, then=0), When(dropped__gt=0, then=1), default=2), "-last_seen_at")
-    if surplus := list(ranked.values_list("pk", flat=True)[MAX_WORKERS:]):
-        workers.filter(pk__in=surplus).exclude(worker_id=worker_id).delete()
+    surplus = list(ranked.filter(number__gt=MAX_GONE_WORKERS).values_list("pk", flat=True)[:MAX_PRUNED])
+    SourceWorker.objects.filter(pk__in=gone.filter(pk__in=surplus).select_for_update(skip_locked=True)).delete()
+
+    vacant = Poller.objects.filter(~Exists(SourceWorker.objects.live().filter(pk=OuterRef("worker_id"))))
+    Poller.objects.filter(pk__in=vacant.select_for_update(skip_locked=True)).delete()

@@ -1,35 +1,33 @@
 """Keep the records of running tasks, and import them as failures when their worker has died.
 
-Silence alone proves nothing, because the dashboard may be the one that is down. A worker is dead once it has missed
-`MISSED_CHECKS` checks in a row at which it could have reached the dashboard. See `docs/reference/protocol.md`.
+A worker is dead once it has missed `MISSED_CHECKS` checks in a row at which it could have reached the dashboard, and no
+outage or overload explains its silence. See `reception.py` and `docs/reference/protocol.md`.
 """
 
 import json
-import socket
-import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Sequence
 from datetime import timedelta
-from functools import cache
-from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from urllib.parse import urlsplit
+from typing import NamedTuple
 
 from django.db import transaction
-from django.db.models import Count, Exists, F, Max, OuterRef, Q, Sum
+from django.db.models import Count, Exists, F, OuterRef, Q, Sum
 from django.db.models.functions import Length, Now
 
-from deadletters.connectors.base import Connector, SourceKind
+from deadletters.connectors.base import SourceKind
+from deadletters.connectors.celery import reception
+from deadletters.connectors.celery.reception import CHECK_INTERVAL, MAX_DELAY, MAX_OUTAGE
 from deadletters.connectors.importing.deaths import get_key
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import RunningTask, build_batch, parse_record
 from deadletters.connectors.registry import load_all_connectors
 from deadletters.core.timeouts import statement_timeout
 from deadletters.core.transitions import hold_restored
-from deadletters.models import DeadLetter, RemoteSource, SourceToken, SourceWorker, TaskDelivery
+from deadletters.models import DeadLetter, SourceToken, SourceWorker, TaskDelivery
 from deadletters.models.connectors import SUCCESS_LIFETIME
+from deadletters.models.reception import HEARD_UNTIL
 from deadletters.models.sources import WORKER_TIMEOUT
+from queues.db import execute, uuid_array
 from queues.logs import get_logger
 
 log = get_logger(__name__)
@@ -37,36 +35,67 @@ log = get_logger(__name__)
 MAX_RECORDS = 10_000
 MAX_BYTES = 256 * 2**20
 """Both limits apply to the running records of each source together."""
-CHECK_INTERVAL = timedelta(seconds=20)
+USAGE_SECONDS = 1
+"""How long a process relies on its own count. The limits can be exceeded by what other processes add meanwhile."""
 MISSED_CHECKS = 4
-MAX_OUTAGE = timedelta(days=1)
-"""After a longer silence, a check counts without evidence, because this process may have no route to the web server."""
+MAX_MISSED_CHECKS = MAX_DELAY // CHECK_INTERVAL
+"""Applies instead while the task's `ended` record may be waiting in a spool."""
 ENDED_LIFETIME = timedelta(hours=1)
 """How long an ending waits for a record that it has overtaken."""
-TIMEOUT_SECONDS = 5
+TIMEOUT_SECONDS = 30
 LOST_TASKS_SECONDS = 5
 """How long one call of `find_lost_tasks` goes on making letters."""
 
 _WORKER = SourceWorker.objects.filter(source=OuterRef("source"), worker_id=OuterRef("worker_id"))
-_IS_SILENT = Q(~Exists(_WORKER.live()), reported_at__lt=Now() - WORKER_TIMEOUT)
+_SENDERS = SourceWorker.objects.live().filter(spooled__gt=0).exclude(spool_id="")
+_HAS_SENDER = Exists(_SENDERS.filter(source=OuterRef("source"), spool_id=OuterRef("spool_id")))
+_MAY_HAVE_ENDED = Exists(_WORKER.filter(Q(is_stopped=True, spooled__gt=0) | _HAS_SENDER))
+
+_SAVE_SQL = """
+INSERT INTO deadletters_task_deliveries (source, url, key, worker_id, record)
+SELECT %s, %s, * FROM unnest(%s::uuid[], %s::uuid[], %s::bytea[]) AS task (key, worker_id, record) ORDER BY key
+    ON CONFLICT DO NOTHING
+"""
+
+
+class _Usage(NamedTuple):
+    """A source's running records at the monotonic time `measured_at`, plus those that this process has added since."""
+
+    records: int
+    size: int
+    measured_at: float
+
+    def add(self, *tasks: RunningTask) -> "_Usage":
+        return _Usage(self.records + len(tasks), self.size + sum(len(task.record) for task in tasks), self.measured_at)
+
+    def is_within_limits(self) -> bool:
+        return self.records <= MAX_RECORDS and self.size <= MAX_BYTES
+
+
+_usages: dict[str, _Usage] = {}
 
 
 def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> set[str]:
     """Store running records, unless their deliveries are known. Return the record IDs for which there is no room.
 
-    `url` is where the worker has sent them, if it reports over HTTP.
+    `url` is where to probe the worker's web server, if the worker reports over HTTP.
     """
-    stored = TaskDelivery.objects.running().filter(source=source)
-    count, size = stored.aggregate(count=Count("*"), size=Sum(Length("record"), default=0)).values()
-    rows, refused = [], set()
+    usage, now = _usages.get(source), time.monotonic()
+    # Measuring reads every running record. The estimate misses the tasks that have ended, so it never refuses one.
+    if usage is None or now - usage.measured_at > USAGE_SECONDS or not usage.add(*tasks).is_within_limits():
+        stored = TaskDelivery.objects.running().filter(source=source)
+        usage = _Usage(**stored.aggregate(records=Count("*"), size=Sum(Length("record"), default=0)), measured_at=now)
+    accepted, refused = [], set()
     for task in tasks:
-        if count >= MAX_RECORDS or size + len(task.record) > MAX_BYTES:
+        if usage.add(task).is_within_limits():
+            usage = usage.add(task)
+            accepted.append(task)
+        else:
             refused.add(task.record_id)
-            continue
-        count, size = count + 1, size + len(task.record)
-        key = get_key(source, task.record_id)
-        rows.append(TaskDelivery(key=key, source=source, worker_id=task.worker_id, record=task.record, url=url))
-    TaskDelivery.objects.bulk_create(sorted(rows, key=lambda row: row.key), ignore_conflicts=True)
+    _usages[source] = usage
+    keys = uuid_array(get_key(source, task.record_id) for task in accepted)
+    worker_ids = uuid_array(task.worker_id for task in accepted)
+    execute(_SAVE_SQL, [source, url, keys, worker_ids, [task.record for task in accepted]])
     if refused:
         log.warning("running_records_refused", source=source, count=len(refused))
     return refused
@@ -74,6 +103,7 @@ def save_running(source: str, tasks: Sequence[RunningTask], url: str = "") -> se
 
 def find_lost_tasks() -> bool:
     """Check the silent workers, and make letters for the dead ones. Return True if more remain."""
+    reachable = reception.check()
     running = TaskDelivery.objects.running()
     if not running.exists():
         return False
@@ -81,21 +111,31 @@ def find_lost_tasks() -> bool:
     has_reported = Exists(_WORKER.filter(last_seen_at__gt=OuterRef("checked_at")))
     running.filter(has_reported, missed_checks__gt=0).set_missed_checks(0)
 
-    silent = running.filter(_IS_SILENT, source__in=list(connectors))
+    cutoff = Now() - WORKER_TIMEOUT
+    is_reporting = Exists(_WORKER.filter(is_stopped=False, last_seen_at__gt=cutoff - F("heartbeat_delay")))
+    silent = running.filter(~is_reporting, reported_at__lt=cutoff, source__in=list(connectors))
     # The margin allows for a check that starts late.
-    due = silent.filter(missed_checks__lt=MISSED_CHECKS, checked_at__lt=Now() - CHECK_INTERVAL * 0.75)
+    due = silent.filter(missed_checks__lt=MAX_MISSED_CHECKS, checked_at__lt=Now() - CHECK_INTERVAL * 0.75)
     is_recent = Q(reported_at__gt=Now() - MAX_OUTAGE) | Exists(_WORKER.filter(last_seen_at__gt=Now() - MAX_OUTAGE))
-    probe = cache(is_answering)
-    for source, url in due.values_list("source").annotate(Max("url")):
-        if not _can_report(connectors[source], url, probe):
-            due.filter(is_recent, source=source).set_missed_checks(0)
-        due.filter(source=source).set_missed_checks(F("missed_checks") + 1)
+    reachable -= set(SourceToken.objects.refused().values_list("source", flat=True))
+    # These workers need only the database, to which the check itself writes.
+    reachable |= {name for name, connector in connectors.items() if connector.kind is SourceKind.WORKER}
+    recent = due.filter(is_recent)
+    # One web server can be down for longer than MAX_DELAY, while the source's other workers use another.
+    down_urls = reception.find_down_urls(recent.values_list("url", flat=True).distinct())
+    recent.filter(~Q(source__in=reachable) | Q(url__in=down_urls)).set_missed_checks(0)
+    due.set_missed_checks(F("missed_checks") + 1)
 
     deadline = time.monotonic() + LOST_TASKS_SECONDS
-    lost = silent.filter(missed_checks__gte=MISSED_CHECKS).order_by("reported_at")
+    lost = silent.filter(
+        ~Exists(_WORKER.live()),
+        ~_MAY_HAVE_ENDED | Q(missed_checks__gte=MAX_MISSED_CHECKS),
+        missed_checks__gte=MISSED_CHECKS,
+        reported_at__lt=HEARD_UNTIL - WORKER_TIMEOUT,
+    ).order_by("reported_at")
     for key, source, is_restored in lost.values_list("key", "source", "is_restored")[:MAX_RECORDS]:
         try:
-            with statement_timeout(6 * TIMEOUT_SECONDS):
+            with statement_timeout(TIMEOUT_SECONDS):
                 records = [parse_record(json.loads(bytes(row.record or b""))) for row in lost.filter(key=key)]
                 store_records(connectors[source], build_batch(records, is_inferred=True))
                 if is_restored:
@@ -108,50 +148,6 @@ def find_lost_tasks() -> bool:
         if time.monotonic() > deadline:
             return True
     return False
-
-
-def _can_report(connector: Connector, url: str, probe: Callable[[str], bool]) -> bool:
-    """Return True if there is evidence that a live worker of this source would be heard now."""
-    if connector.kind is SourceKind.WORKER:
-        return True  # It needs only the database, to which the check itself writes.
-    if SourceToken.objects.refused().filter(source=connector.name).exists():
-        return False
-    witnesses = SourceWorker.objects.filter(source__in=RemoteSource.objects.values("name"))
-    return witnesses.filter(last_seen_at__gt=Now() - CHECK_INTERVAL).exists() or probe(url)
-
-
-def is_answering(url: str) -> bool:
-    """Return True if a worker URL refuses an unknown token. That takes the proxy, the web server and its database."""
-    headers = {"Authorization": f"Bearer dls_check_{'0' * 48}", "User-Agent": "deadletters-check"}
-    try:
-        parts = urlsplit(url)
-        connection_class = HTTPSConnection if parts.scheme == "https" else HTTPConnection
-        with closing(connection_class(parts.netloc, timeout=TIMEOUT_SECONDS)) as connection:
-            connection.request("POST", parts.path, headers=headers)
-            with _limit_time(connection.sock), connection.getresponse() as response:
-                if response.status == HTTPStatus.UNAUTHORIZED and response.getheader("WWW-Authenticate") == "Bearer":
-                    return True
-                problem = f"status {response.status}"
-    except (OSError, HTTPException, ValueError) as error:
-        problem = type(error).__name__
-    log.warning("dashboard_unreachable", url=url, error=problem)
-    return False
-
-
-@contextmanager
-def _limit_time(peer: socket.socket) -> Iterator[None]:
-    """Disconnect after `TIMEOUT_SECONDS`. A socket's own timeout starts again with each byte that arrives."""
-
-    def disconnect() -> None:
-        with suppress(OSError):
-            peer.shutdown(socket.SHUT_RDWR)
-
-    timer = threading.Timer(TIMEOUT_SECONDS, disconnect)
-    timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()
 
 
 @transaction.atomic

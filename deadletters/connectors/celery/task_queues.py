@@ -12,31 +12,91 @@ from deadletters.common.failures.reasons import FailureReason
 from deadletters.conf import conf
 from deadletters.connectors.base import Connector
 from deadletters.models import DeadLetter, SourceWorker
-from queues.db import fetch_value
+from deadletters.models.sources import IS_LIVE_SQL, MAX_VARIANTS
+from queues.db import fetch_all, fetch_value
 
 MAX_WORKERS = 200
+MAX_OFFERED_QUEUES = 1_000
+MAX_SEARCHED_TABLES = 200
+"""How many different route tables of a source are searched for a task. That costs less than reading them in full."""
 FAILED_ROUTE_SQL = "l.metadata #>> '{properties, deadletters, route}'"
 """A task's route when it failed. If that has not changed, the sender chose the letter's queue on purpose."""
 
+# The concatenation decompresses each table once, rather than for each task.
+_ROUTE_TABLES_SQL = f"""
+SELECT s.name AS source, newest.id,
+       (SELECT routes || '{{}}' FROM deadletters_source_workers WHERE id = newest.id) AS routes
+  FROM unnest(%(sources)s::text[]) AS s(name), LATERAL (
+       SELECT max(id) AS id FROM deadletters_source_workers WHERE source = s.name AND {IS_LIVE_SQL}
+        GROUP BY routes_hash ORDER BY 1 DESC LIMIT %(limit)s) newest
+OFFSET 0
+"""  # noqa: S608 - built from constants
 
-def load_routes(sources: Collection[str]) -> dict[tuple[str, str], str]:
+_ROUTES_SQL = f"""
+SELECT DISTINCT ON (source, task) source, task, queue
+  FROM ({_ROUTE_TABLES_SQL}) tables,
+       LATERAL (SELECT task, routes ->> task AS queue FROM unnest(%(tasks)s::text[]) AS task OFFSET 0) route
+ WHERE queue IS NOT NULL ORDER BY source, task, id DESC
+"""  # noqa: S608 - built from constants
+
+_ROUTED_QUEUES_SQL = f"""
+SELECT ARRAY(SELECT DISTINCT value FROM ({_ROUTE_TABLES_SQL}) tables, jsonb_each_text(routes))
+"""  # noqa: S608 - built from constants
+
+_CONSUMED_SQL = f"""
+SELECT source, queue
+  FROM (SELECT source, destinations, count(*) AS workers FROM deadletters_source_workers
+         WHERE source = ANY (%(sources)s) AND {IS_LIVE_SQL} GROUP BY 1, 2) alike, unnest(destinations) AS queue
+ WHERE %(queues)s::text[] IS NULL OR queue = ANY (%(queues)s::text[])
+ GROUP BY 1, 2 ORDER BY sum(workers) DESC, queue LIKE '%%.dq2', queue LIMIT %(limit)s
+"""  # noqa: S608 - built from constants
+
+# Takes one worker of each kind before a second of any, so that a large fleet hides no queue and no odd worker. A queue
+# with one consumer and no route is that worker's private one, and does not make it a kind of its own.
+_SAMPLE_SQL = f"""
+WITH consumers AS (
+    SELECT id, brokers, checks, spool_id <> '' AS has_spool, cardinality(warnings) AS warnings,
+           cardinality(destinations) AS queues,
+           CASE WHEN count(*) OVER (PARTITION BY queue) > 1 OR queue = ANY (%(routed)s::text[]) THEN queue END AS queue
+      FROM deadletters_source_workers LEFT JOIN unnest(destinations) AS queue ON true
+     WHERE source = %(source)s AND {IS_LIVE_SQL}
+), numbered AS (
+    SELECT id, row_number() OVER (PARTITION BY queue, queues, brokers, checks, has_spool, warnings
+                                      ORDER BY id DESC) AS number
+      FROM consumers
+)
+SELECT ARRAY(SELECT id FROM numbered GROUP BY id ORDER BY min(number), id DESC LIMIT %(limit)s)
+"""  # noqa: S608 - built from constants
+
+
+def load_routes(sources: Collection[str], tasks: Collection[str]) -> dict[tuple[str, str], str]:
     """Return the queue of each (source, task). During a deployment, the live worker that started last decides."""
-    workers = SourceWorker.objects.live().filter(source__in=sources)
-    newest = workers.order_by("source", "destinations", "-pk").distinct("source", "destinations")
-    rows = sorted(newest.values_list("pk", "source", "routes")[:MAX_WORKERS])
-    return {(source, task): queue for _pk, source, routes in rows for task, queue in routes.items()}
+    rows = fetch_all(_ROUTES_SQL, {"sources": list(sources), "tasks": list(tasks), "limit": MAX_SEARCHED_TABLES})
+    return {(row.source, row.task): row.queue for row in rows}
+
+
+def _list_routed_queues(source: str) -> list[str]:
+    return list(fetch_value(_ROUTED_QUEUES_SQL, {"sources": [source], "limit": MAX_VARIANTS}))
+
+
+def find_consumed(sources: Collection[str], queues: Collection[str]) -> set[tuple[str, str]]:
+    """Return each (source, queue) among these that a live worker consumes."""
+    rows = fetch_all(_CONSUMED_SQL, {"sources": list(sources), "queues": list(queues), "limit": None})
+    return {(row.source, row.queue) for row in rows}
 
 
 def find_new_route(letter: DeadLetter) -> str | None:
     """Return the queue to which a letter's task has moved, unless that is its destination."""
-    queue = load_routes([letter.source_table]).get((letter.source_table, letter.message_type))
+    queue = load_routes([letter.source_table], [letter.message_type]).get((letter.source_table, letter.message_type))
     sql = f"SELECT {FAILED_ROUTE_SQL} FROM wh_dead_letters l WHERE dead_letter_id = %s"  # noqa: S608 - a constant
     return None if queue in (letter.destination, fetch_value(sql, [letter.pk])) else queue
 
 
 def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
-    """Return what the client's `check` command asks for: the live workers, and the letter of its task."""
-    workers = SourceWorker.objects.live().filter(source=source).order_by("-last_seen_at")
+    """Return what the client's `check` command asks for: a sample of the live workers, and the letter of its task."""
+    routed = _list_routed_queues(source)
+    sample = fetch_value(_SAMPLE_SQL, {"source": source, "routed": routed, "limit": MAX_WORKERS})
+    workers = SourceWorker.objects.filter(pk__in=sample).order_by("-last_seen_at")
     letters = DeadLetter.objects.filter(source_table=source, source_id=task_id, message_type=check_task.NAME)
     url = None
     if letter := letters.only("pk").first():
@@ -44,7 +104,7 @@ def describe_check(source: str, task_id: UUID) -> dict[str, Any]:
         with suppress(NoReverseMatch, AttributeError):
             url = conf().base_url.rstrip("/") + letter.get_absolute_url()
     fields = ("name", "destinations", "brokers", "checks", "spool_id", "warnings")
-    return {"source": source, "workers": list(workers.values(*fields)[:MAX_WORKERS]), "letter_url": url}
+    return {"source": source, "workers": list(workers.values(*fields)), "letter_url": url}
 
 
 class WorkerConnector(Connector):
@@ -59,11 +119,8 @@ class WorkerConnector(Connector):
     }
 
     def list_queues(self) -> Collection[str]:
-        return self._list_consumed() | set(load_routes([self.name]).values())
+        consumed = fetch_all(_CONSUMED_SQL, {"sources": [self.name], "queues": None, "limit": MAX_OFFERED_QUEUES})
+        return {row.queue for row in consumed} | set(_list_routed_queues(self.name))
 
     def find_unconsumed(self, queues: Collection[str]) -> Collection[str]:
-        return set(queues) - self._list_consumed()
-
-    def _list_consumed(self) -> set[str]:
-        workers = SourceWorker.objects.live().filter(source=self.name)
-        return {name for names in workers.values_list("destinations", flat=True).distinct() for name in names}
+        return set(queues) - {queue for _source, queue in find_consumed([self.name], queues)}

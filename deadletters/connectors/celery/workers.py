@@ -1,32 +1,39 @@
 """Summarize the heartbeats of each source's workers, for the Sources page, alerts, metrics and builds."""
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from django.contrib.postgres.aggregates import ArrayAgg
-from django.db.models import Count, Exists, F, Max, Min, OuterRef, Q, Sum, Window
-from django.db.models.functions import Now, RowNumber
+from django.contrib.postgres.aggregates import BoolOr
+from django.db.models import Case, Count, F, Max, Min, Q, Sum, TextField, Value, When
+from django.db.models.functions import Now
+from django.db.models.lookups import Exact
 
 from deadletters.connectors.base import Connector
 from deadletters.connectors.celery.task_queues import WorkerConnector
-from deadletters.models import SourceWorker
+from deadletters.models import Reception, SourceWorker
 from deadletters.models.sources import IS_LIVE
 
-MAX_LISTED = 50
 RETENTION = timedelta(days=7)
 """How long a worker that has gone is kept. Records that it dropped need attention for this long."""
 LEFTOVER_PERIOD = timedelta(days=1)
 """How long the spool of a worker that has gone needs attention. It may have sent the records just before it went."""
 
 _HAS_DROPPED = Q(dropped__gt=0, last_seen_at__gt=Now() - RETENTION)
-_SUCCESSORS = SourceWorker.objects.exclude(spool_id="").filter(
-    source=OuterRef("source"), spool_id=OuterRef("spool_id"), last_seen_at__gt=OuterRef("last_seen_at")
+_IS_RECENT = Q(last_seen_at__gt=Now() - LEFTOVER_PERIOD)
+# Not correlated, so that it runs once rather than for each worker that has gone.
+_LAST_OF_EACH_SPOOL = (
+    SourceWorker.objects.filter(_IS_RECENT)
+    .order_by("spool_id", "source", "-last_seen_at", "-pk")
+    .distinct("spool_id", "source")
+    .values("pk")
 )
-_HAS_ABANDONED = (
-    ~IS_LIVE & (Q(spooled__gt=0) | Q(refused__gt=0)) & Q(~Exists(_SUCCESSORS), last_seen_at__gt=Now() - LEFTOVER_PERIOD)
-)
+_HAS_NO_SUCCESSOR = Q(spool_id="") | Q(pk__in=_LAST_OF_EACH_SPOOL)
+_HAS_ABANDONED = (Q(spooled__gt=0) | Q(refused__gt=0)) & ~IS_LIVE & _IS_RECENT & _HAS_NO_SUCCESSOR
+HAS_UNSENT_RECORDS = _HAS_DROPPED | _HAS_ABANDONED | (Q(refused__gt=0) & IS_LIVE)
+"""The worker's records were dropped, abandoned or refused, rather than only waiting."""
+HAS_WARNINGS = Q(warnings__len__gt=0) & IS_LIVE
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,25 +43,33 @@ class WorkerSummary:
     Attributes:
         live: The number of live workers.
         uncounted: How many of them report no task counts, like those of version 0.1.0.
-        builds: Their builds, which include "" if a worker reports none.
+        warned: How many of them report warnings.
+        build: The build that all of them run, or "" if they differ or report none.
         spooled: The most records that wait in one spool. Workers on one host share a spool, so a sum would be wrong.
         refused: The most refused records in one spool.
         abandoned: The most records in one spool whose workers have gone.
         abandoned_at: When the first such spool was last reported.
         dropped: The records that were lost within `RETENTION`.
         last_dropper_id: The id of the newest worker that has dropped records.
+        is_behind: The dashboard is delaying their reports.
     """
 
     live: int = 0
     uncounted: int = 0
     last_seen_at: datetime | None = None
-    builds: list[str] = field(default_factory=list)
+    warned: int = 0
+    build: str = ""
     spooled: int = 0
     refused: int = 0
     abandoned: int = 0
     abandoned_at: datetime | None = None
     dropped: int = 0
     last_dropper_id: int | None = None
+    is_behind: bool = False
+
+    @property
+    def needs_attention(self) -> bool:
+        return bool(self.warned or self.refused or self.abandoned or self.dropped)
 
 
 def has_workers(connector: Connector | None) -> bool:
@@ -64,43 +79,27 @@ def has_workers(connector: Connector | None) -> bool:
 
 def summarize_workers() -> Mapping[str, WorkerSummary]:
     """Return a mapping that has a summary for any source name. Makes one query."""
+    min_build, max_build = Min("build", filter=IS_LIVE), Max("build", filter=IS_LIVE)
     totals = {
         "live": Count("pk", filter=IS_LIVE),
         "uncounted": Count("pk", filter=IS_LIVE & Q(counts_sequence=None)),
         "last_seen_at": Max("last_seen_at"),
-        "builds": ArrayAgg("build", distinct=True, filter=IS_LIVE, default=[]),
+        "warned": Count("pk", filter=HAS_WARNINGS),
+        "build": Case(When(Exact(min_build, max_build), then=min_build), default=Value(""), output_field=TextField()),
         "spooled": Max("spooled", filter=IS_LIVE, default=0),
         "refused": Max("refused", filter=IS_LIVE, default=0),
         "abandoned": Max(F("spooled") + F("refused"), filter=_HAS_ABANDONED, default=0),
         "abandoned_at": Min("last_seen_at", filter=_HAS_ABANDONED),
         "dropped": Sum("dropped", filter=_HAS_DROPPED, default=0),
         "last_dropper_id": Max("pk", filter=_HAS_DROPPED),
+        "is_behind": BoolOr(Q(source__in=Reception.objects.behind().values("source"))),
     }
     rows = SourceWorker.objects.values_list("source").annotate(**{f"_{name}": totals[name] for name in totals})
     summaries = {source: WorkerSummary(**dict(zip(totals, values, strict=True))) for source, *values in rows}
     return defaultdict(WorkerSummary, summaries)
 
 
-def list_workers(sources: Sequence[str]) -> Mapping[str, list[SourceWorker]]:
-    """Return, by source, up to `MAX_LISTED` workers that are live or that need attention. Makes one query.
-
-    Each has `is_live` and `needs_attention`. Those that need attention come first.
-    """
-    needs_attention = _HAS_DROPPED | _HAS_ABANDONED | (IS_LIVE & (Q(refused__gt=0) | Q(warnings__len__gt=0)))
-    workers = (
-        SourceWorker.objects.filter(source__in=sources)
-        .annotate(is_live=IS_LIVE)
-        .annotate(needs_attention=needs_attention)
-        .filter(Q(is_live=True) | Q(needs_attention=True))
-        .annotate(number=Window(RowNumber(), partition_by="source", order_by=["-needs_attention", "name", "pk"]))
-    )
-    by_source = defaultdict(list)
-    for worker in workers.filter(number__lte=MAX_LISTED).order_by("number"):
-        by_source[worker.source].append(worker)
-    return by_source
-
-
 def delete_old_workers() -> None:
     """Delete the workers that have been gone for `RETENTION`. A source keeps its last one, to date its silence."""
-    later = SourceWorker.objects.filter(source=OuterRef("source"), last_seen_at__gt=OuterRef("last_seen_at"))
-    SourceWorker.objects.filter(Exists(later), last_seen_at__lt=Now() - RETENTION).delete()
+    last = SourceWorker.objects.order_by("source", "-last_seen_at").distinct("source").values("pk")
+    SourceWorker.objects.filter(last_seen_at__lt=Now() - RETENTION).exclude(pk__in=last).delete()

@@ -19,9 +19,19 @@ from deadletters.connectors.celery.task_counts import count_deaths
 from deadletters.connectors.importing.matching import NAMESPACE, get_source_id
 from deadletters.connectors.importing.successes import SuccessTimes, find_successes
 from deadletters.models import TaskDelivery
+from queues.db import fetch_all, uuid_array
 
 LOGGED_PROBLEM = "LOGGED_PROBLEM"
 """The state of a delivery that logged a warning or an error, and returned. It does not settle a death."""
+
+# A delivery keeps the first state in which it has ended. It then has no running record.
+_END_DELIVERIES_SQL = """
+INSERT INTO deadletters_task_deliveries AS delivery (key, source, state)
+SELECT key, %s, state FROM unnest(%s::uuid[], %s::text[]) AS reported (key, state) ORDER BY key
+    ON CONFLICT (key) DO UPDATE SET record = NULL, reported_at = excluded.reported_at, state = excluded.state
+ WHERE delivery.state = ''
+RETURNING state, dead_letter_id
+"""
 
 
 def get_key(source: str, record_id: str | None) -> UUID:
@@ -45,27 +55,20 @@ def update_deliveries(source: str, batch: Batch) -> tuple[list[ImportedMessage],
     deaths = {get_key(source, message.failure_id): message for message in batch.messages if message.is_death}
     if not (keys := sorted({*states, *deaths})):
         return list(batch.messages), []
-    TaskDelivery.objects.bulk_create(
-        [TaskDelivery(key=key, source=source) for key in keys],
-        update_conflicts=True,
-        unique_fields=["key"],
-        update_fields=["record", "reported_at"],
-    )
-    deliveries = TaskDelivery.objects.filter(key__in=keys)
-    letter_ids = []
-    for delivery in (rows := list(deliveries)):
-        if delivery.key in states and not delivery.state:
-            delivery.state = states[delivery.key]
+    ended = fetch_all(_END_DELIVERIES_SQL, [source, uuid_array(keys), [states.get(key, "") for key in keys]])
+    letter_ids = [row.dead_letter_id for row in ended if row.state and row.dead_letter_id]
+    if not deaths:
+        return list(batch.messages), letter_ids
+    for delivery in (rows := list(TaskDelivery.objects.filter(key__in=deaths))):
+        death = deaths[delivery.key]
+        delivery.source_id, delivery.started_at = get_source_id(death.identity or ""), death.failed_at
+        if delivery.missed_checks and not batch.is_inferred:
+            delivery.missed_checks = 0
             letter_ids += [delivery.dead_letter_id] if delivery.dead_letter_id else []
-        if death := deaths.get(delivery.key):
-            delivery.source_id, delivery.started_at = get_source_id(death.identity or ""), death.failed_at
-            if delivery.missed_checks and not batch.is_inferred:
-                delivery.missed_checks = 0
-                letter_ids += [delivery.dead_letter_id] if delivery.dead_letter_id else []
-    TaskDelivery.objects.bulk_update(rows, ["state", "source_id", "started_at", "missed_checks"])
+    TaskDelivery.objects.bulk_update(rows, ["source_id", "started_at", "missed_checks"])
 
     unknown = [row.key for row in rows if row.state in ("", LOGGED_PROBLEM) and not row.dead_letter_id]
-    new_ids = _find_unsettled(source, [deaths[key] for key in unknown if key in deaths])
+    new_ids = _find_unsettled(source, [deaths[key] for key in unknown])
     messages = [message for message in batch.messages if not message.is_death or message.failure_id in new_ids]
     if tasks := [death.type for death in deaths.values() if death.failure_id in new_ids]:
         transaction.on_commit(lambda: count_deaths(source, tasks), robust=True)  # Without the import's locks.

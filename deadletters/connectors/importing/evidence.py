@@ -145,8 +145,7 @@ def settle(letter_ids: Collection[UUID]) -> None:
 
     The caller names only letters that its source may change. Locks: the letters in id order, then their messages.
     """
-    letters = DeadLetter.objects.filter(pk__in=letter_ids, origin__isnull=False).unrecovered()
-    if not letter_ids or not (locked := list(letters.locked().only(*_COLUMNS))):
+    if not (locked := _lock_letters(letter_ids)):
         return
     now, changed, obsolete_ids = database_now(), [], []
     ended: defaultdict[str, list[UUID]] = defaultdict(list)
@@ -182,6 +181,8 @@ def settle(letter_ids: Collection[UUID]) -> None:
 
 def settle_awaited(letter_ids: Collection[UUID]) -> None:
     """Settle letters whose recoveries have been refused, given back or retried. A success may have waited for that."""
+    if not letter_ids:
+        return
     letters = DeadLetter.objects.filter(pk__in=letter_ids, warnings__isnull=False)
     settle(list(letters.values_list("pk", flat=True)))
 
@@ -191,6 +192,13 @@ def save_warnings(letters: Collection[DeadLetter]) -> None:
     DeadLetter.objects.bulk_update(letters, ["warnings", "row_version"])
     # Depending on the version of Django, `bulk_update` writes None as JSON's null.
     DeadLetter.objects.filter(pk__in=[letter.pk for letter in letters if not letter.warnings]).update(warnings=None)
+
+
+def _lock_letters(letter_ids: Collection[UUID]) -> list[DeadLetter]:
+    if not letter_ids:  # This is the usual case, and even building the query is slow.
+        return []
+    letters = DeadLetter.objects.filter(pk__in=letter_ids, origin__isnull=False).unrecovered()
+    return list(letters.locked().only(*_COLUMNS))
 
 
 def _skip_sent_items(letter_ids: Collection[UUID], now: datetime) -> None:

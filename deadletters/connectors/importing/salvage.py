@@ -25,6 +25,8 @@ _LIMIT_SQLSTATES = ("54", "XX000")  # "Program limit exceeded", and the failure 
 
 def store_or_salvage(connector: Connector, messages: Sequence[ImportedMessage]) -> list[StoredMessage]:
     """Store messages as `store_messages` does. One that is rejected becomes unrecoverable letters with all its data."""
+    if not messages:
+        return []
     try:
         if sum(len(message.body) for message in messages) <= MAX_BYTES:
             return store_messages(connector, messages)

@@ -9,9 +9,8 @@ from typing import NamedTuple
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import F, Q
+from django.db.models import Q
 from django.db.models.fields.json import KT
-from django.db.models.functions import Now
 
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.tokens import parse_token
@@ -29,7 +28,7 @@ from deadletters.connectors.importing.rows import RowBuilder
 from deadletters.connectors.importing.sightings import Side
 from deadletters.connectors.receipts import find_tokens
 from deadletters.core import wakeups
-from deadletters.models import ConnectorState, DeadLetter, MessageSuccess
+from deadletters.models import DeadLetter, MessageSuccess
 from deadletters.subjects import erased, holds, scan
 from queues import hooks
 from queues.db import execute, fetch_all, fetch_value, uuid_array
@@ -38,6 +37,13 @@ COPY_WARNING = LetterWarning(
     WarningCode.HAS_COPY,
     "This task also has a letter from its broker's dead-letter queue. Recover only one of the two.",
 )
+
+_COUNT_IMPORTS_SQL = """
+INSERT INTO deadletters_connector_states AS state (name, imported_count, last_message_at)
+VALUES (%s, %s, statement_timestamp())
+    ON CONFLICT (name) DO UPDATE
+   SET imported_count = state.imported_count + excluded.imported_count, last_message_at = excluded.last_message_at
+"""
 
 
 class ImportOutcome(StrEnum):
@@ -93,10 +99,7 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
 
     counts = Counter(result.outcome for result in results.values())
     if stored := len(messages) - counts[ImportOutcome.DUPLICATE]:
-        ConnectorState.objects.bulk_create([ConnectorState(name=connector.name)], ignore_conflicts=True)
-        ConnectorState.objects.filter(name=connector.name).update(
-            imported_count=F("imported_count") + stored, last_message_at=Now()
-        )
+        execute(_COUNT_IMPORTS_SQL, [connector.name, stored])
         hooks.wake()
     if counts[ImportOutcome.REOPENED]:
         wakeups.wake_dispatcher()

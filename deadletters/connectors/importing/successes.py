@@ -45,6 +45,8 @@ def _list_keys(source_id: UUID, digest: str) -> list[UUID]:
 
 def save_successes(source: str, successes: Sequence[Success]) -> None:
     """Store successes. The caller has called `lock_imports`, so a concurrent import of a failure cannot miss them."""
+    if not successes:
+        return
     reported: list[tuple[UUID, datetime | None]] = []
     now = timezone.now()
     for success in successes:

@@ -1,20 +1,26 @@
 """Store the batches of records that the workers of a remote source send."""
 
 import json
+import re
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
+
+from django.db import OperationalError
 
 from deadletters.common.text import excerpt
 from deadletters.common.typed_json import MAX_DEPTH
-from deadletters.connectors.base import ImportedMessage, Receipt, Refusal, Retry
+from deadletters.connectors.base import ImportedMessage, Receipt, Refusal, Retry, Success
 from deadletters.connectors.celery.running import save_running
 from deadletters.connectors.importing.importer import store_records
 from deadletters.connectors.importing.records import ParsedRecord, build_batch, parse_record, parse_running
-from deadletters.connectors.importing.storage import try_lock_source
-from deadletters.connectors.remote import claims
+from deadletters.connectors.importing.storage import lock_imports, try_lock_source
+from deadletters.connectors.remote import admission, claims
+from deadletters.connectors.remote.admission import SourceBusy
 from deadletters.connectors.remote.connector import RemoteConnector
-from deadletters.core.timeouts import statement_timeout
+from deadletters.connectors.remote.group_commit import GroupCommitter
+from deadletters.core.timeouts import is_timeout, statement_timeout
 from queues.conf import conf
 from queues.core.exceptions import PayloadUnreadable
 from queues.core.json_text import RawJSON
@@ -25,18 +31,38 @@ MAX_RECORDS = 500
 MAX_JSON_PARTS = 1_000_000
 """The most strings and brackets in a request. They decide how much time and memory parsing takes."""
 TIMEOUT_SECONDS = 30
+LOCK_SECONDS = 3
+"""The longest wait for another process that is storing failures of the same source."""
+WSGI_LOCK_SECONDS = 0.5
+"""The same on a plain WSGI server, whose process may be able to serve nothing else meanwhile."""
 
 _MAX_RECORD_DEPTH = 3 * MAX_DEPTH + 5  # A level of a typed value can take three levels of JSON.
+_KIND = re.compile(rb'"kind"\s*:\s*"(\w+)"')
+
+_committers: dict[str, GroupCommitter] = {}
 
 
-class SourceBusy(Exception):
-    """Other requests of the source are in progress. Waiting for them would hold a thread that others need."""
+def can_wait(body: bytes) -> bool:
+    """Return True if a request has records that need the import lock, and no urgent ones.
+
+    The body is not parsed. A payload that resembles a record changes only how long its request may wait.
+    """
+    kinds = {match[1] for match in _KIND.finditer(body)}
+    return bool(kinds & {b"failure", b"success"}) and not kinds & {b"acknowledgement", b"running"}
 
 
-def check_busy(source: str, body: bytes) -> None:
-    """Raise SourceBusy if `store_batch` is about to. Parsing the requests that it turns away could use a whole CPU."""
-    if b'"failure"' in body and b'"acknowledgement"' not in body and not try_lock_source(RemoteConnector(source)):
-        raise SourceBusy
+def is_paced(body: bytes) -> bool:
+    """Return True if `upload_seconds` applies. A large batch gains nothing, and a run waits for a recovery's token."""
+    return len(body) <= admission.MAX_SMALL_BYTES and can_wait(body) and b'"dlr_' not in body
+
+
+def find_worker(body: bytes) -> str | None:
+    """Return the ID of a small upload's sender, or the name in the first record of a client that sends no ID."""
+    with suppress(ValueError, RecursionError, LookupError, TypeError):
+        upload = json.loads(body)
+        worker = upload["worker_id"] if "worker_id" in upload else upload["records"][0]["worker"]
+        return worker[:200] if isinstance(worker, str) else None
+    return None
 
 
 def split_records(body: bytes) -> list[str]:
@@ -55,11 +81,18 @@ def split_records(body: bytes) -> list[str]:
     return [parts[item[0]] if isinstance(item, list) else "null" for item in envelope["records"]]
 
 
-def store_batch(source: str, texts: list[str], url: str = "") -> list[dict[str, Any]]:
-    """Commit the valid records, and return a result for each record, in order. `url` is that of the request.
+def store_batch(source: str, texts: list[str], url: str, *, was_queued: bool, gather: bool) -> list[dict[str, Any]]:
+    """Commit the valid records, and return a result for each record, in order.
+
+    Args:
+        source: The name of the source.
+        texts: The result of `split_records`.
+        url: The URL at which to probe the web server that has received the request.
+        was_queued: Whether the web server limits the threads of each source itself.
+        gather: Whether failures may wait briefly for those of other requests.
 
     Raises:
-        SourceBusy: Only the acknowledgements and running records have been committed.
+        SourceBusy: Only the acknowledgements and running records are certain to have been committed.
     """
     results, records, acknowledgements, running = [], [], [], []
     for text in texts:
@@ -88,16 +121,35 @@ def store_batch(source: str, texts: list[str], url: str = "") -> list[dict[str, 
             if result["record_id"] in refused:
                 result.update(outcome="refused", detail="the source has too many running records")
     if records:
-        _commit_records(source, records)
+        _commit_in_turn(source, records, was_queued=was_queued, gather=gather)
     return results
 
 
-def _commit_records(source: str, records: list[ParsedRecord]) -> None:
-    """Store records and end the claims that they overtake. Raises `SourceBusy` if the source's lock is taken."""
+def _commit_in_turn(source: str, records: list[ParsedRecord], *, was_queued: bool, gather: bool) -> None:
+    """Commit records, together with those of other requests if they need the source's lock."""
+    store = partial(_commit_records, source, lock_seconds=LOCK_SECONDS if was_queued else WSGI_LOCK_SECONDS)
+    committer = _committers.setdefault(source, GroupCommitter())
+    if not any(isinstance(record, ImportedMessage | Success) for record in records):
+        store(records)
+    elif was_queued:
+        committer.commit(records, store, gather=gather)
+    else:
+        with admission.limit_imports(source):
+            committer.commit(records, store, gather=False)
+
+
+def _commit_records(source: str, records: list[ParsedRecord], *, lock_seconds: float) -> None:
+    """Store records and end the claims that they overtake. Raises `SourceBusy` if the source's lock stays taken."""
     connector, batch = RemoteConnector(source), build_batch(records)
     with statement_timeout(TIMEOUT_SECONDS):
         if (batch.messages or batch.successes) and not try_lock_source(connector):
-            raise SourceBusy
+            try:
+                with statement_timeout(lock_seconds):
+                    lock_imports(connector, batch.messages)
+            except OperationalError as error:
+                if is_timeout(error):
+                    raise SourceBusy from error
+                raise
         store_records(connector, batch)
         claims.end_overtaken(
             source, [each.token for each in records if isinstance(each, ImportedMessage | Receipt | Refusal | Retry)]

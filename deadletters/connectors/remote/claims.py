@@ -18,11 +18,13 @@ from django.db.models.functions import Coalesce, Now, Substr
 from deadletters.common.failures.failure import DEFAULT_LIMITS, Failure
 from deadletters.common.text import excerpt, is_storable_text
 from deadletters.common.tokens import format_token
-from deadletters.connectors.celery.heartbeats import save_heartbeat
+from deadletters.connectors.celery.heartbeats import clean_status, save_heartbeat
 from deadletters.connectors.importing.records import read_fields, read_uuid
 from deadletters.connectors.receipts import find_tokens
+from deadletters.connectors.remote import pace
 from deadletters.connectors.transport import find_token_secrets, load_letters
-from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource
+from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker
+from deadletters.models.reception import HEARD_UNTIL
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
 from queues.core.outcomes import Cause, FailureReason, OutcomeKind, attempts_used
@@ -37,8 +39,6 @@ from queues.store.controls import database_now
 
 MAX_CLAIM_SIZE = 500
 MAX_CLAIM_BYTES = 8 * 1024 * 1024
-PATIENCE = timedelta(minutes=10)
-"""How long a recovery is left to a live worker that does not acknowledge it, or to the silent workers of its broker."""
 RELEASE_DELAY = timedelta(seconds=3)
 REMOVED_MESSAGE = "The source was removed before a worker claimed the recovery."
 EXPIRED_MESSAGE = "The worker did not acknowledge the recovery. It may have been published, so it was not sent again."
@@ -63,16 +63,6 @@ class Acknowledgement(NamedTuple):
         return cls(read_uuid(values, "claim_id"), read_uuid(values, "recovery_id"), fields["outcome"], error)
 
 
-def get_poll_seconds() -> float:
-    """Return how often an idle worker should claim, which is often enough to count as unbroken contact."""
-    return min(2, conf().lease_seconds / 6)
-
-
-def record_contact(source: str, worker_id: UUID, **status: Any) -> None:
-    """Save a remote worker's request as a heartbeat. After a shorter gap, a holder still has half of its lease."""
-    save_heartbeat(source, worker_id=worker_id, max_gap=conf().lease / 2, **status)
-
-
 def claim(
     source: str, *, worker_id: UUID, claim_id: UUID, destinations: Sequence[str], brokers: Sequence[str], limit: int
 ) -> list[dict[str, Any]]:
@@ -80,16 +70,17 @@ def claim(
 
     A claim that already has recoveries gets the same ones again, with a new lease. Call this in a transaction.
     """
-    # This also locks the worker's row, so a repeated request waits for the first.
-    record_contact(source, worker_id, destinations=destinations, **({"brokers": brokers} if brokers else {}))
-    held = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
-    expired_by_id = dict.fromkeys(_lock(held), False)
+    expired_by_id: dict[UUID, bool] = {}
+    if _begin_claim(source, worker_id, claim_id, destinations, brokers):
+        held = _get_rows(source).filter(lease_token=claim_id, instance_id=worker_id)
+        expired_by_id = dict.fromkeys(_lock(held), False)
     if not expired_by_id:
         names = [list(filter(is_storable_text, values)) for values in (destinations, brokers)]
+        waits = [conf().lease, pace.get_max_silence(), pace.PATIENCE]
         expired_by_id = dict(
             fetch_all(
-                "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s)",
-                [source, worker_id, *names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, conf().lease, PATIENCE],
+                "SELECT * FROM deadletters_lock_claimable(%s, %s, %s::text[], %s::text[], %s, %s, %s, %s, %s)",
+                [source, worker_id, *names, min(limit, MAX_CLAIM_SIZE), MAX_CLAIM_BYTES, *waits],
             )
         )
     if not expired_by_id:
@@ -130,6 +121,23 @@ def claim(
     if results:
         record.write(results)
     return recoveries
+
+
+def _begin_claim(
+    source: str, worker_id: UUID, claim_id: UUID, destinations: Sequence[str], brokers: Sequence[str]
+) -> bool:
+    """Wait for the worker's other claims, and record what no heartbeat has. Return True if the claim has recoveries."""
+    status: dict[str, Any] = {"destinations": destinations, **({"brokers": brokers} if brokers else {})}
+    cleaned = clean_status(status)
+    (state,) = fetch_all(
+        "SELECT * FROM deadletters_begin_claim(%s, %s, %s, %s::text[], %s::text[], %s)",
+        [source, worker_id, claim_id, cleaned["destinations"], cleaned.get("brokers"), pace.HEARTBEAT_INTERVAL],
+    )
+    if not state.is_described:
+        save_heartbeat(source, worker_id=worker_id, max_gap=pace.get_max_gap(), **status)
+    elif not state.is_recent:
+        save_heartbeat(source, worker_id=worker_id, max_gap=pace.get_max_gap())
+    return bool(state.is_repeated)
 
 
 def acknowledge(source: str, acknowledgements: Sequence[Acknowledgement]) -> None:
@@ -182,7 +190,10 @@ def end_abandoned(limit: int) -> int:
     """End up to `limit` recoveries that are overtaken or expired, or have lost their source. Return their number."""
     is_removed = ~Q(source__in=RemoteSource.objects.values("name"))
     is_overtaken = ~_is_awaited() & (Q(lease_expiry=None) | Q(lease_expiry__lte=Now()))
-    is_expired = Q(lease_expiry__lte=Now() - conf().lease)  # The holder may be waiting for the dashboard to restart.
+    # The acknowledgement may be waiting for the dashboard, or behind the holder's other records.
+    holder = SourceWorker.objects.live().filter(source=OuterRef("source"), worker_id=OuterRef("instance_id"))
+    is_sending = Q(Exists(holder.filter(spooled__gt=0)), lease_expiry__gt=HEARD_UNTIL - pace.PATIENCE)
+    is_expired = Q(lease_expiry__lte=HEARD_UNTIL - conf().lease) & ~is_sending
     return _end_rows(_get_rows().filter(is_removed | is_overtaken | is_expired), limit)
 
 

@@ -20,7 +20,15 @@ from deadletters.connectors.remote import claims
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, field_error
-from deadletters.models import ConnectorState, RecoveryPolicy, RemoteSource, SourceWorker, TaskCount, TaskDelivery
+from deadletters.models import (
+    ConnectorState,
+    Reception,
+    RecoveryPolicy,
+    RemoteSource,
+    SourceWorker,
+    TaskCount,
+    TaskDelivery,
+)
 
 GRACE_HOURS = 24
 MAX_GRACE_HOURS = 30 * 24
@@ -106,6 +114,7 @@ def remove_source(*, user: Any, name: str, reason: str = "") -> None:
     actor = log.authorize(user, permissions.REMOVE_SOURCE, sources=[name])
     _lock(name).delete()
     claims.end_abandoned(MAX_REOPENED)
+    Reception.objects.filter(source=name).delete()
     SourceWorker.objects.filter(source=name).delete()
     TaskCount.objects.filter(source=name).delete()
     TaskDelivery.objects.filter(source=name).delete()

@@ -2,14 +2,21 @@
 
 import secrets
 from hashlib import sha256
-from typing import Any
 
-from django.db.models import F, Q
+from django.db import DEFAULT_DB_ALIAS
 from django.db.models.functions import Now
 
 from deadletters.common.tokens import SOURCE_TOKEN_PATTERN
 from deadletters.models import RemoteSource, SourceToken
 from deadletters.models.sources import USE_PRECISION
+from queues.db import fetch_all
+
+# Every request of a worker makes this query, which takes the ORM far longer to build than PostgreSQL to run.
+_FIND_SQL = """
+SELECT source_id, expires_at <= statement_timestamp() AS has_ended,
+       last_used_at > statement_timestamp() - %s AS is_recent, last_used_at >= expires_at AS was_refused
+  FROM deadletters_source_tokens WHERE digest = %s
+"""
 
 
 def issue_token(source: RemoteSource) -> str:
@@ -26,16 +33,12 @@ def authenticate(token: str) -> RemoteSource | None:
     """
     if not SOURCE_TOKEN_PATTERN.fullmatch(token):
         return None
-    tokens = SourceToken.objects.filter(digest=_hash(token))
-    has_ended = Q(expires_at__isnull=False, expires_at__lte=Now())
-    is_fresh = Q(last_used_at__gt=Now() - USE_PRECISION) & (~has_ended | Q(last_used_at__gte=F("expires_at")))
-    row: Any = tokens.select_related("source").annotate(is_fresh=is_fresh, has_ended=has_ended).first()
-    if row is None:
+    if not (rows := fetch_all(_FIND_SQL, [USE_PRECISION, _hash(token)])):
         return None
-    if not row.is_fresh:
-        tokens.update(last_used_at=Now())
-    source: RemoteSource = row.source
-    return None if row.has_ended else source
+    (row,) = rows
+    if not row.is_recent or (row.has_ended and not row.was_refused):
+        SourceToken.objects.filter(digest=_hash(token)).update(last_used_at=Now())
+    return None if row.has_ended else RemoteSource.from_db(DEFAULT_DB_ALIAS, ["name"], [row.source_id])
 
 
 def _hash(token: str) -> str:

@@ -4,26 +4,27 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from uuid import UUID
 
+from django.contrib.postgres.expressions import ArraySubquery
 from django.db.models import OuterRef, Subquery, UUIDField, Value
-from django.db.models.functions import Coalesce, Left, Now
+from django.db.models.functions import Coalesce, Now
 
 from deadletters.groups.queries import sources
 from deadletters.models import DeadLetter, FailureGroup, GroupAlias, GroupFingerprint, GroupState, Note
-from deadletters.payloads.secrets import hide_secrets
+from deadletters.payloads.page_errors import ERROR_START, hide_in_letter_error
 
 FingerprintKey = tuple[str, int]
 """A fingerprint and its version."""
 
 MAX_FINGERPRINTS = 50
 """The most fingerprints that a group can have. Listing a group's letters takes one index scan for each."""
-MAX_ERROR_LENGTH = 70_000
-"""Characters of the sample error that are loaded, which is more than a page shows."""
 
 
 def get_group(group_id: UUID) -> FailureGroup:
     """Return a group, or the group that it was merged into. Raises `FailureGroup.DoesNotExist`."""
     merged_into = GroupAlias.objects.filter(alias=group_id).values("group")
-    return FailureGroup.objects.get(pk=Coalesce(Subquery(merged_into), Value(group_id), output_field=UUIDField()))
+    merged_ids = ArraySubquery(GroupAlias.objects.filter(group=OuterRef("pk")).values("alias"))
+    groups = FailureGroup.objects.annotate(merged_ids=merged_ids)
+    return groups.get(pk=Coalesce(Subquery(merged_into), Value(group_id), output_field=UUIDField()))
 
 
 def get_groups_by_id(group_ids: Iterable[UUID]) -> Mapping[UUID, FailureGroup]:
@@ -34,9 +35,9 @@ def get_groups_by_id(group_ids: Iterable[UUID]) -> Mapping[UUID, FailureGroup]:
     return groups | {alias.pk: alias.group for alias in aliases}
 
 
-def list_ids(group_id: UUID) -> list[UUID]:
-    """Return a group's ID, and those of the groups that were merged into it."""
-    return [group_id, *GroupAlias.objects.filter(group=group_id).values_list("alias", flat=True)]
+def list_ids(group: FailureGroup) -> list[UUID]:
+    """Return the ID of a group from `get_group`, and those of the groups that were merged into it."""
+    return [group.pk, *group.merged_ids]  # type: ignore[attr-defined]
 
 
 def get_by_fingerprint(fingerprint: str, version: int | None = None) -> FailureGroup | None:
@@ -71,10 +72,10 @@ def get_sample_letter(letter_id: UUID | None) -> DeadLetter | None:
     """Return a partial, read-only copy of a letter that illustrates a group, or None if it has been purged."""
     letters = DeadLetter.objects.filter(pk__in=[letter_id])
     fields = ("dead_letter_id", "source_table", "message_type", "generation", "cause", "source_reason")
-    row = letters.values(*fields, error=Left("error_text", MAX_ERROR_LENGTH)).first()
+    row = letters.values(*fields, error=ERROR_START).first()
     if row is None:
         return None
-    error = hide_secrets(row["dead_letter_id"], row["error"])
+    error = row["error"] and hide_in_letter_error(row["dead_letter_id"], row["error"])
     return DeadLetter(error_text=error, **{name: row[name] for name in fields})
 
 

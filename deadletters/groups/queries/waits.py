@@ -14,8 +14,7 @@ from uuid import UUID
 from django.utils import timezone
 
 from deadletters.groups.queries.message_types import MAX_TYPE_LENGTH
-from deadletters.lifecycle import HELD, OPEN, RECOVERING, Decision
-from deadletters.models.letters import WAIT_KEY_SQL
+from deadletters.lifecycle import Decision
 from deadletters.policies.waits import list_waits
 from queues.db import fetch_all, uuid_array
 
@@ -24,40 +23,10 @@ SAMPLE_SIZE = 200
 MAX_KINDS = 1_000
 """The kinds that are read for each fingerprint."""
 
-_KEY = f"({WAIT_KEY_SQL})"
-_LETTERS = f"""wh_dead_letters
-    WHERE error_fingerprint = f.fingerprint AND error_fingerprint_version = f.version
-      AND message_type >= '' AND recovery_status IN ({OPEN}, {RECOVERING}, {HELD})"""
-# With an equality for the key, the planner could read all of the group's letters in order of time.
-_OF_KIND = f"""
-SELECT dead_letter_id, dead_lettered_at, left(message_type, {MAX_TYPE_LENGTH}) AS message_type
-  FROM {_LETTERS} AND {_KEY} BETWEEN f.key AND f.key
-"""  # noqa: S608 - built from constants
-_SAMPLE_SQL = f"""
-WITH kinds AS MATERIALIZED (
-    SELECT f.group_id, f.fingerprint, f.version, k.key, k.source
-      FROM deadletters_group_fingerprints f
-     CROSS JOIN LATERAL (
-           WITH RECURSIVE scan (key, source) AS (
-               (SELECT {_KEY}, source_table FROM {_LETTERS} AND {_KEY} >= %(prefix)s ORDER BY 1 LIMIT 1)
-               UNION ALL
-               SELECT n.* FROM scan s CROSS JOIN LATERAL (
-                      SELECT {_KEY}, source_table FROM {_LETTERS} AND {_KEY} > s.key ORDER BY 1 LIMIT 1) n
-                WHERE starts_with(s.key, %(prefix)s))
-           SELECT * FROM scan LIMIT %(max_kinds)s) k
-     WHERE f.group_id = ANY (%(group_ids)s::uuid[]) AND starts_with(k.key, %(prefix)s) AND %(source)s IN ('', k.source)
-), share AS (
-    SELECT greatest(%(sample_size)s / greatest(count(*), 1) - 1, 1) AS size FROM kinds
-)
-SELECT f.group_id, f.source, l.*
-  FROM kinds f
- CROSS JOIN LATERAL (
-       -- The oldest letter is among the newest only if those are all.
-       SELECT *, count(*) OVER () > (SELECT size FROM share) AS is_partial
-         FROM (({_OF_KIND} ORDER BY {_KEY} DESC, dead_lettered_at DESC LIMIT (SELECT size FROM share))
-               UNION
-               ({_OF_KIND} ORDER BY {_KEY}, dead_lettered_at LIMIT 1)) ends) l
-"""  # noqa: S608 - built from constants
+_SAMPLE_SQL = """
+SELECT * FROM deadletters_sample_waits(
+       %(group_ids)s::uuid[], %(source)s, %(prefix)s, %(sample_size)s, %(max_kinds)s, %(max_type_length)s)
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,6 +86,7 @@ def count_waits(
         "prefix": prefix,
         "sample_size": sample_size,
         "max_kinds": MAX_KINDS,
+        "max_type_length": MAX_TYPE_LENGTH,
     }
     letters = {row.dead_letter_id: row for row in fetch_all(_SAMPLE_SQL, params)}
     alike = defaultdict(list)

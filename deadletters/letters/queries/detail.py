@@ -17,7 +17,6 @@ from deadletters.client.messaging.messages import EXPECTED_KEY
 from deadletters.common.stack_traces import MAX_TEXT_LENGTH
 from deadletters.connectors import destinations
 from deadletters.connectors.celery import task_queues
-from deadletters.errors.error_lines import mask_error_line
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries.versions import get_versions
 from deadletters.letters.tasks import CallChoice, describe_choices
@@ -33,7 +32,8 @@ from deadletters.models import (
     RecoveryStatus,
     RecoveryToken,
 )
-from deadletters.payloads.letters import MaskedLetter, mask_letter, with_contents
+from deadletters.payloads.letters import CONTENT_COLUMNS, MaskedLetter, mask_letter, with_contents
+from deadletters.payloads.page_errors import hide_in_letter_error
 from queues.core.messages import as_uuid, stream_uuid
 from queues.core.sources import INBOX, OUTBOX, PERSPECTIVES
 from queues.masking.quoted import Secrets
@@ -81,6 +81,14 @@ def get_letter(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
     if letter.refusal:
         letter.refused_token.refusal_text = letter.masked_view.secrets.hide(letter.refusal)
     return cast(DeadLetter, letter)
+
+
+def get_letter_without_payload(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
+    """Like `get_letter`, for a page that shows neither the letter's contents nor its refusal."""
+    letters = DeadLetter.objects.defer(*CONTENT_COLUMNS)
+    letter = (letters.select_for_update() if lock else letters).get(pk=dead_letter_id)
+    letter.error_text = letter.error_text and hide_in_letter_error(letter.pk, letter.error_text)
+    return letter
 
 
 def get_notices(letter: DeadLetter) -> dict[str, Any]:
@@ -136,12 +144,6 @@ def get_stream_name(letter: DeadLetter) -> str | None:
     """
     name = getattr(letter, "stream_name", None)
     return name if name and not as_uuid(name) and stream_uuid(name) == letter.own_stream_id else None
-
-
-def get_error_line(letter: DeadLetter, occurrence: int) -> str:
-    """Return the masked error line of one of the letter's occurrences, or "" if there is none."""
-    errors = letter.occurrences.filter(number=occurrence).values_list(Left("error_text", MAX_TEXT_LENGTH), flat=True)
-    return mask_error_line(get_secrets(letter).hide(errors.first() or ""))
 
 
 def get_last_actor(letter: DeadLetter) -> str:

@@ -54,16 +54,18 @@ class LetterRow:
 def load_error_lines(letters: Collection[DeadLetter]) -> None:
     """Set each letter's `error_line` to the masked line, in memory. Makes one query if all letters are indexed."""
     letter_ids = [letter.pk for letter in letters]
-    lines = dict(get_current_entries().filter(pk__in=letter_ids).values_list("pk", "error_line"))
+    # If a decoder failed during indexing, `errors` is empty and the line may quote secrets that were not found.
+    entries = get_current_entries().exclude(has_secrets=True, errors={}, error_line__gt="")
+    lines = dict(entries.filter(pk__in=letter_ids).values_list("pk", "error_line"))
     stale_ids = [pk for pk in letter_ids if pk not in lines]
     deadline = time.monotonic() + MASKING_SECONDS + MASKING_SECONDS_PER_LETTER * len(stale_ids)
-    for pk, stale in read_letters(stale_ids, smallest_first=True):
+    for pk, stale in read_letters(stale_ids, smallest_first=True, skip_large=True):
         if time.monotonic() >= deadline:
             break
         if isinstance(stale, DeadLetter) and len(stale.error_text or "") <= MAX_ERROR_LENGTH:
             lines[pk] = get_error_line(mask_letter(stale).error)
     for letter in letters:
-        letter.error_line = lines[letter.pk] if letter.pk in lines else _("The error has not been indexed yet.")
+        letter.error_line = lines[letter.pk] if letter.pk in lines else _("Open the letter to see the error.")
 
 
 def with_subjects(letters: Sequence[DeadLetter]) -> Sequence[LetterRow]:

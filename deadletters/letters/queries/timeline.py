@@ -24,7 +24,7 @@ from deadletters.models import (
     RecoveryRun,
 )
 from deadletters.payloads.secrets import load_message_secrets
-from queues.masking.quoted import Secrets
+from queues.masking.quoted import UNKNOWN_SECRETS, Secrets
 from queues.models import DeliveryLogEntry
 
 PAGE_SIZE = 50
@@ -80,8 +80,8 @@ class Timeline:
     older_than: datetime | None = None
 
 
-def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
-    """Return a page of the letter's attempts, occurrences, notes and operator actions."""
+def for_letter(letter: DeadLetter, before: datetime | None = None, *, with_errors: bool = True) -> Timeline:
+    """Return a page of the letter's attempts, occurrences, notes and operator actions. Errors need the payload."""
     message_ids = {letter.source_id}
     if letter.edited_version is not None:
         message_ids.update(letter.payloads.values_list("message_id", flat=True))
@@ -102,7 +102,7 @@ def for_letter(letter: DeadLetter, before: datetime | None = None) -> Timeline:
         actions = actions.filter(at__lt=before)
 
     # Read more than a page of each kind: events that share a timestamp must stay on the same page.
-    secrets = get_secrets(letter)
+    secrets = get_secrets(letter) if with_errors else UNKNOWN_SECRETS
     events = [_build_attempt_event(entry, secrets) for entry in attempts.order_by("-logged_at", "-id")[:MAX_EVENTS]]
     for occurrence in occurrences.order_by("-number")[: PAGE_SIZE + 1]:
         occurrence.error_text = secrets.hide(occurrence.error_text or "")

@@ -14,7 +14,7 @@ from deadletters.core.digests import get_digest
 from deadletters.filters import CursorPage, MessageFilter, NumberedCursor
 from deadletters.letters.queries.listing import match_perspective
 from deadletters.operations.queries import pauses, perspectives
-from deadletters.payloads.secrets import load_message_secrets
+from deadletters.payloads.page_errors import hide_in_message_errors
 from queues import stats
 from queues.conf import conf
 from queues.core.dead_letters import REMOTE_PREFIX
@@ -246,11 +246,11 @@ def build_messages(source: str, rows: Sequence[Any], now: datetime) -> list[Queu
         destinations = Destination.objects.filter(name__in=lanes).exclude(state=CircuitState.CLOSED)
         unreachable = set(destinations.values_list("name", flat=True))
 
-    secrets = load_message_secrets(source, [row.pk for row in rows if row.error_line])
+    errors = hide_in_message_errors(source, [(row.pk, row.error_line) for row in rows if row.error_line])
     events = perspectives.describe_events(rows) if source == PERSPECTIVES else {}
     messages = []
     for row in rows:
-        error = secrets[row.pk].hide(row.error_line)
+        error = row.error_line and errors[row.pk, row.error_line]
         name = row.perspective_name if source == PERSPECTIVES else row.message_type
         lane = getattr(row, lane_field)
         limits = conf().get_retry_limits(source, get_handler(source, name), row.max_attempts, row.max_delays)

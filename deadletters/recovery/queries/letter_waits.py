@@ -3,10 +3,12 @@
 from dataclasses import dataclass
 from datetime import datetime
 
+from deadletters.errors.error_lines import mask_error_line
+from deadletters.letters.queries.detail import get_secrets
 from deadletters.lifecycle import Decision
 from deadletters.models import DeadLetter, RecoveryPolicy
 from deadletters.policies.waits import list_waits
-from deadletters.recovery.queries.runs import get_retry_errors
+from deadletters.recovery.queries.runs import read_retry_errors
 from queues.db import fetch_value
 
 _BY_POLICY = (
@@ -31,8 +33,8 @@ class LetterWait:
     error: str = ""
 
 
-def get_wait(letter: DeadLetter, *, now: datetime) -> LetterWait | None:
-    """Return why a letter waits, or None for a recovered or redelivered letter."""
+def get_wait(letter: DeadLetter, *, now: datetime, with_error: bool = True) -> LetterWait | None:
+    """Return why a letter waits, or None for a recovered or redelivered letter. Its error needs the payload."""
     waits = list_waits([letter.pk], now=now)
     if not waits or waits[0].decision is Decision.INACTIVE:
         return None
@@ -40,8 +42,9 @@ def get_wait(letter: DeadLetter, *, now: datetime) -> LetterWait | None:
     policy = None
     if wait.policy_id and wait.decision in _BY_POLICY:
         policy = RecoveryPolicy.objects.filter(pk=wait.policy_id).first()
-    errors = get_retry_errors([letter.pk]) if wait.decision is Decision.RETRYING else {}
-    return LetterWait(decision=wait.decision, until=wait.until, policy=policy, error=errors.get(letter.pk, ""))
+    errors = read_retry_errors([letter.pk]) if with_error and wait.decision is Decision.RETRYING else {}
+    error = mask_error_line(get_secrets(letter).hide(errors[letter.pk])) if errors else ""
+    return LetterWait(decision=wait.decision, until=wait.until, policy=policy, error=error)
 
 
 def get_eta(letter: DeadLetter) -> datetime | None:

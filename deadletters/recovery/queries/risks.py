@@ -125,7 +125,11 @@ def find_task_risks(run_id: UUID) -> dict[str, Affected]:
     """Find, in one scan, letters with linked tasks, an unreadable message, or unnamed or refused arguments."""
     sql = f"""
         SELECT l.origin ->> 'linked_tasks', l.origin ? 'is_unchecked',
-               deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope),
+               -- A payload that fits in its row is quicker to read than the letter's search entry.
+               coalesce(CASE WHEN l.envelope_bytes > 2000 OR pg_column_size(l.metadata) > 2000 THEN (
+                             SELECT e.has_unnamed_arguments FROM deadletters_search_entries e
+                              WHERE e.dead_letter_id = l.dead_letter_id) END,
+                        deadletters_has_unnamed_arguments(l.metadata, l.origin, l.envelope)),
                {SIGNATURE_REFUSAL_SQL}, count(*)
           FROM items JOIN wh_dead_letters l USING (dead_letter_id)
          GROUP BY 1, 2, 3, 4 ORDER BY 5, 1, 4
@@ -205,7 +209,7 @@ def find_rerouted(run_id: UUID) -> Affected:
 
 def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
     """Find letters whose task is now routed to another queue than their destination, and name those queues."""
-    routes = load_routes({row.source for row in type_counts})
+    routes = load_routes({row.source for row in type_counts}, {row.type for row in type_counts})
     moved: dict[str, dict[str, str]] = {}
     for row in type_counts:
         if (queue := routes.get((row.source, row.type), row.target)) != row.target:
@@ -223,7 +227,7 @@ def find_moved(run_id: UUID, type_counts: Sequence[TypeCount]) -> Affected:
 def find_old_clients(type_counts: Sequence[TypeCount]) -> Affected:
     """Find the Celery tasks of sources with a live worker that may move an argument without asking."""
     workers = SourceWorker.objects.live().filter(source__in={row.source for row in type_counts})
-    old = set(workers.exclude(checks__contains=[MOVES_CHECK]).values_list("source", flat=True))
+    old = set(workers.exclude(checks__contains=[MOVES_CHECK]).values_list("source", flat=True).distinct())
     counts: Counter[_Lane] = Counter()
     for row in type_counts:
         if row.source in old and row.celery_tasks:

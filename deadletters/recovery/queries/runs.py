@@ -29,7 +29,7 @@ from deadletters.models import (
 )
 from deadletters.models.letters import DeadLetterQuerySet
 from deadletters.models.run_reasons import ItemReason, format_reason
-from deadletters.payloads import secrets
+from deadletters.payloads.page_errors import hide_in_letter_errors
 from deadletters.recovery.plan import Plan
 from queues.db import fetch_all
 
@@ -141,7 +141,7 @@ def list_group_runs(group_id: UUID, all_ids: list[UUID] | None = None) -> Sequen
     `all_ids` is the result of `lookup.list_ids`, if the caller has it.
     """
     limits = {"runs": MAX_GROUP_RUNS, "items": MAX_SCANNED_ITEMS, "fingerprints": lookup.MAX_FINGERPRINTS}
-    params = {"group": group_id, "group_ids": all_ids or lookup.list_ids(group_id), **limits}
+    params = {"group": group_id, "group_ids": all_ids or lookup.list_ids(lookup.get_group(group_id)), **limits}
     runs: Sequence[Any] = list(RecoveryRun.objects.raw(_GROUP_RUNS_SQL, params))
     zeros = dict.fromkeys(ItemState.values, 0)
     return [RunRow(run=run, totals=zeros | json.loads(run.counts_json or "{}")) for run in runs]
@@ -211,12 +211,14 @@ def list_items(run_id: UUID, filters: ItemFilter, *, failures_first: bool = Fals
 
 def get_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
     """Return the masked error line of each of these recovering letters that is retrying after an error."""
-    if not letter_ids:
-        return {}
+    errors = hide_in_letter_errors(read_retry_errors(letter_ids).items())
+    return {letter_id: mask_error_line(error) for (letter_id, _original), error in errors.items()}
+
+
+def read_retry_errors(letter_ids: Sequence[UUID]) -> dict[UUID, str]:
+    """Return the errors of `get_retry_errors` as they are stored. Not masked."""
     sql = "SELECT id, p.error FROM unnest(%s::uuid[]) AS id, deadletters_get_progress(id, now()) p WHERE p.error <> ''"
-    errors = dict(fetch_all(sql, [list(letter_ids)]))
-    secrets_by_id = secrets.load_letter_secrets(errors, secrets.PAGE_SECONDS)
-    return {letter_id: mask_error_line(secrets_by_id[letter_id].hide(error)) for letter_id, error in errors.items()}
+    return dict(fetch_all(sql, [list(letter_ids)])) if letter_ids else {}
 
 
 def select_recovering(run: RecoveryRun) -> DeadLetterQuerySet:

@@ -233,7 +233,7 @@ def _render_page(
     sample_id = next((letter.pk for letter in newest.letters), None) if source else group.sample_letter_id
     sample = lookup.get_sample_letter(sample_id)
     group_url = (conf().base_url or request.build_absolute_uri("/")).rstrip("/") + group.get_absolute_url()
-    all_ids = lookup.list_ids(group.pk)
+    all_ids = lookup.list_ids(group)
     runs = list_group_runs(group.pk, all_ids)
     recoveries = [
         recovery_history.PastRecovery(

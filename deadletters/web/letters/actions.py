@@ -112,7 +112,7 @@ def triage(request: HttpRequest, dead_letter_id: UUID, name: str = "") -> HttpRe
 @require_POST
 def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Add a note. Notes change nothing on the letter, so they are accepted in any state."""
-    letter = get_letter_or_404(dead_letter_id, lock=True)
+    letter = get_letter_or_404(dead_letter_id, lock=True, with_payload=False)
     text = request.POST.get("text", "")
     status = HTTPStatus.OK
     errors: dict[str, Any] = {}
@@ -128,7 +128,7 @@ def add_note(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
             context["added_note"] = note if form.is_valid_without_new_notes() else None
         return render(request, "deadletters/components/notes.html", context, status=status)
     if errors:
-        return render_letter(request, letter, status=status, **errors)
+        return render_letter(request, get_letter_or_404(letter.pk), status=status, **errors)
     return _succeed(request, letter, _("Note added."))
 
 

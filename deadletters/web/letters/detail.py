@@ -74,26 +74,29 @@ def poll(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Refresh the page of a recovering letter. Returns 204 while `seen` is still its poll token."""
     if not wants_fragment(request):
         return redirect("deadletters:letter_detail", dead_letter_id)
-    letter = get_letter_or_404(dead_letter_id)
-    if request.GET.get("seen") == _get_poll_token(
-        letter, timeline.for_letter(letter), get_wait(letter, now=timezone.now())
-    ):
+    letter = get_letter_or_404(dead_letter_id, with_payload=False)
+    history = timeline.for_letter(letter, with_errors=False)
+    wait = get_wait(letter, now=timezone.now(), with_error=False)
+    if request.GET.get("seen") == _get_poll_token(letter, history, wait):
         return HttpResponse(status=204)
-    return render_letter(request, letter)
+    return render_letter(request, get_letter_or_404(dead_letter_id))
 
 
-def get_permitted_letter(request: HttpRequest, dead_letter_id: UUID, action: Action) -> DeadLetter:
+def get_permitted_letter(
+    request: HttpRequest, dead_letter_id: UUID, action: Action, *, with_payload: bool = True
+) -> DeadLetter:
     """Return a letter on which the user may perform an action. In a POST request, it is locked."""
-    letter = get_letter_or_404(dead_letter_id, lock=request.method == "POST")
+    letter = get_letter_or_404(dead_letter_id, lock=request.method == "POST", with_payload=with_payload)
     authorize(request.user, action.permission, sources=[letter.source_table])
     return letter
 
 
-def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False) -> DeadLetter:
+def get_letter_or_404(dead_letter_id: UUID, *, lock: bool = False, with_payload: bool = True) -> DeadLetter:
     """Return a letter. With `lock`, it cannot change until the request ends."""
     try:
         destinations.refresh(DeadLetter.objects.filter(pk=dead_letter_id))
-        return queries.get_letter(dead_letter_id, lock=lock)
+        load = queries.get_letter if with_payload else queries.get_letter_without_payload
+        return load(dead_letter_id, lock=lock)
     except DeadLetter.DoesNotExist as exc:
         raise Http404 from exc
 

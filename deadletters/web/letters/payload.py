@@ -15,10 +15,10 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 from deadletters.audit.log import authorize
 from deadletters.core import permissions
 from deadletters.core.exceptions import error_message, field_error
+from deadletters.errors.error_lines import mask_error_line
 from deadletters.letters import services
 from deadletters.letters.actions import ACTIONS
 from deadletters.letters.queries import versions
-from deadletters.letters.queries.detail import get_error_line
 from deadletters.letters.services import edit as editing
 from deadletters.models import DeadLetter, DeadLetterPayload
 from deadletters.web.common.cli_hints import build_command
@@ -128,7 +128,7 @@ def restore(request: HttpRequest, dead_letter_id: UUID, number: int) -> HttpResp
 def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     """Confirm and perform the permanent deletion of a letter. Returns 409 if it changed or must be kept."""
     is_post = request.method == "POST"
-    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["purge"])
+    letter = get_permitted_letter(request, dead_letter_id, ACTIONS["purge"], with_payload=False)
     form = PurgeForm(letter, request.POST if is_post else None)
     if is_post and form.is_valid_and_current():
         result = services.purge_letters(
@@ -146,7 +146,7 @@ def purge(request: HttpRequest, dead_letter_id: UUID) -> HttpResponse:
     context = {
         "letter": letter,
         "form": form,
-        "error_line": get_error_line(letter, letter.occurrence_count),
+        "error_line": mask_error_line(letter.error_text or ""),
         "note_count": letter.notes.count(),
     }
     return render(request, "deadletters/letters/purge.html", context, status=form.status_code)

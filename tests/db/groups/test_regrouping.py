@@ -186,7 +186,7 @@ def test_combined_group_shows_history_of_merged_group(operator, groups):
     merge_groups(target_id=target.pk, merged_ids=[source.pk], user=operator, reason="Same outage")
 
     assert [row.run for row in list_group_runs(target.pk)] == [run]
-    events = timeline.for_group(lookup.list_ids(target.pk)).events
+    events = timeline.for_group(lookup.list_ids(lookup.get_group(target.pk))).events
     assert [event.text for event in events] == ["Same outage", "On call"]
 
 

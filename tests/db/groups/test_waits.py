@@ -233,3 +233,14 @@ def test_large_group_is_sampled_without_reading_its_letters():
     assert (wait.letters, wait.is_lower_bound) == (3, True)
     assert fetch_value(rows_read) - before < 60
     assert len(queries) <= 5
+
+
+def test_sample_reads_few_letters_even_if_the_planner_prefers_to_sort():
+    create_scheduled(60)
+    execute("SET LOCAL random_page_cost = 10000")
+    rows_read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'wh_dead_letters'"
+    before = fetch_value(rows_read)
+
+    sql = "SELECT count(*) FROM deadletters_sample_waits(ARRAY[%s::uuid], '', '', 3, 10, 100)"
+    assert fetch_value(sql, [FailureGroup.objects.get().pk]) == 3
+    assert fetch_value(rows_read) - before < 60

@@ -3,6 +3,7 @@
 import io
 import json
 import logging
+import re
 
 import pytest
 from django.core.management import call_command
@@ -88,8 +89,8 @@ def test_pages_load_only_the_start_of_an_offloaded_payload():
         responses = [reader.get(url) for url in [*urls, "/letters/", "/letters/export.jsonl"]]
         sizes = [len(response.getvalue() if response.streaming else response.content) for response in responses]
     assert max(sizes) < 100_000
-    stored_size = 'pg_column_size("wh_dead_letters"."envelope_raw")'  # This does not read the value.
-    read = [query["sql"] for query in queries if "envelope_raw" in query["sql"].replace(stored_size, "")]
+    stored_size = re.compile(r'pg_column_size\("?\w+"?\."envelope_raw"\)')  # This does not read the value.
+    read = [query["sql"] for query in queries if "envelope_raw" in stored_size.sub("", query["sql"])]
     assert all('"envelope_raw" IS NOT NULL' in sql for sql in read)
     assert not any('"envelope_raw", "' in sql for sql in read)  # In a list of selected columns.
     assert "data-hidden" in responses[0].text

@@ -21,6 +21,7 @@ ANALYZE seed_letters
 SAMPLES = """
 (SELECT DISTINCT ON (error_fingerprint, message_type) dead_letter_id FROM seed_letters)
 UNION (SELECT DISTINCT ON (body) dead_letter_id FROM seed_letters)
+UNION (SELECT sample_letter_id FROM deadletters_failure_groups WHERE sample_letter_id IS NOT NULL)
 """
 FILL = r"""
 WITH samples AS MATERIALIZED (
@@ -36,6 +37,7 @@ WITH samples AS MATERIALIZED (
 )
 UPDATE deadletters_search_entries e
    SET rules_version = %(version)s, hidden_reason = b.hidden_reason, is_incomplete = b.is_incomplete,
+       has_secrets = b.has_secrets,
        error_line = regexp_replace(r.error_line, '\m\d{6}\M', coalesce(l.order_id, '100000')),
        text = regexp_replace(r.text, '\m\d{6}\M', coalesce(l.order_id, '100000')),
        payload = CASE WHEN l.body <> '' THEN b.payload ELSE

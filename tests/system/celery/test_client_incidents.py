@@ -1,6 +1,8 @@
 """Workers that report over HTTP, while the dashboard is out of reach or shared with other services."""
 
 import os
+import re
+import signal
 import socket
 
 import pytest
@@ -29,6 +31,21 @@ def test_dashboard_that_never_answers_holds_up_no_task_and_loses_no_failure(depl
     project.deployment.restart_worker()
 
     project.wait_for_letter(failing)
+
+
+def test_failures_are_named_while_a_stopping_worker_waits_for_a_task_and_for_a_response(deploy):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}"
+        project = Project(deploy, Setup("threads", reporting="http"), variables={"DEADLETTERS_URL": url})
+        failing, log = project.send("fail"), project.deployment.directory / "worker.log"
+        project.wait_for("task_failure", failing)
+        project.wait_for("started", project.send("wait_for_release"))
+
+        project.deployment.signal_worker(signal.SIGTERM)
+
+        eventually(lambda: re.search(f"Not sent so far.*{failing}", log.read_text()), "the failure is named")
+        project.deployment.kill_worker()
+        assert "cannot be reached" not in log.read_text()  # The request has not timed out.
 
 
 @pytest.mark.parametrize("token", ["a typo", f"dls_shop_{'0' * 48}"], ids=["malformed", "unknown"])

@@ -3,6 +3,7 @@
 A number in a comment is that of a public bug report of Celery, unless it names another project.
 """
 
+import re
 import signal
 from uuid import uuid4
 
@@ -130,6 +131,7 @@ def test_shutdown_waits_for_the_database_and_the_worker_does_not(deploy):
         project.wait_for("finished", project.send("succeed"))
         project.deployment.signal_worker(signal.SIGTERM)
         eventually(lambda: "The shutdown waits" in project.deployment.read_log("worker"), "the worker waits")
+        assert re.search(f"Not sent so far.*{failing}", (project.deployment.directory / "worker.log").read_text())
     project.deployment.stop_worker(None)
 
     assert str(DeadLetter.objects.get().source_id) == failing

@@ -5,18 +5,20 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 from base64 import b64encode
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
 import trustme
 from celery import Celery, current_app
 from django.db.models import Sum
-from kombu import Queue
+from kombu import Message, Queue
 
 from deadletters.client import connect
 from deadletters.client.logs import MAX_REPEATS
@@ -29,9 +31,11 @@ from deadletters.client.storage.deliveries import Deliveries
 from deadletters.client.storage.directories import SpoolLocation
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import SourceReason
+from deadletters.connectors.celery import reception
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker, TaskCount
+from tests.support.protocol import pass_time
 from tests.support.workers import ROOT, TIMEOUT, eventually
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -68,6 +72,7 @@ class Proxy(ThreadingHTTPServer):
     def __init__(self, upstream):
         super().__init__(("127.0.0.1", 0), Handler)
         self.upstream, self.url = upstream, f"http://127.0.0.1:{self.server_port}"
+        self.headers = {}
         self.before = self.after = lambda path, body: None
         self.paths, self.closes_idle_connections, self.max_body_bytes = [], False, 2**30
 
@@ -107,7 +112,9 @@ class Handler(BaseHTTPRequestHandler):
             answer = self.server.after(name, content) or (response.status, content)
         self.close_connection = answer == HANG_UP or self.server.closes_idle_connections
         if answer != HANG_UP:
-            self.send_response(answer[0])
+            self.send_response_only(answer[0])
+            for header in self.server.headers.items():
+                self.send_header(*header)
             self.send_header("Location", "/elsewhere/")
             self.send_header("Content-Length", str(len(answer[1])))
             self.end_headers()
@@ -124,7 +131,7 @@ class Service:
         location = SpoolLocation(app, str(directory), url, token)
         self.queue, self.capture = queue, Capture(location.directory, "1.0", Options(**options), location.find_spools)
         self.dashboard = RemoteDashboard(API(url, token, ca_file), self.capture, app)
-        self.app, self.hostname = app, "celery@test"
+        self.app, self.hostname, self.requests = app, "celery@test", []
         self.deliveries = Deliveries(self.capture, app, self.hostname)
         self.reporter = Reporter(self.capture, self.dashboard, self)
 
@@ -136,6 +143,19 @@ class Service:
 
     def has_lost_broker(self):
         return False
+
+    def run_task(self, task_id, age=60):
+        message = Message(b"[]", content_type="application/json", content_encoding="utf-8")
+        self.requests.append(request := Mock(message=message, time_start=time.time() - age))
+        values = {
+            "task": ("charge", task_id, None),
+            "message": (b"[]", "application/json", "utf-8", {}, {}, {}),
+            "queues": [self.queue.name],
+            "retries": 0,
+            "time_limits": [None, None],
+            "warnings": [],
+        }
+        return self.deliveries.add(request, values)
 
     def fail(self, argument="x", **options):
         task_id = current_app.send_task("charge", [argument], queue=self.queue.name, **options).id
@@ -156,7 +176,17 @@ class Service:
 
     def step(self):
         """Do everything that a worker does periodically. Return the error, if there was one."""
-        self.reporter.next_heartbeat = self.reporter.next_recovery = 0
+        self.reporter.heartbeat_phase = time.monotonic()  # No second heartbeat falls due during the step.
+        self.reporter.next_heartbeat = self.reporter.next_recovery = self.dashboard.next_upload = 0
+        return self.retry()
+
+    def retry(self):
+        """Make a pass as if every back-off had ended."""
+        for backoff in self.reporter.backoffs:
+            backoff.next_attempt = 0
+        return self.communicate()
+
+    def communicate(self):
         try:
             if self.reporter.are_all_refused_due:
                 self.reporter.communicate(is_last_pass=False)
@@ -352,7 +382,9 @@ def test_a_refused_record_is_kept_and_reported_and_does_not_block_the_others(sta
     before, *refused, after = [service.fail(argument) for argument in ("a", "poison", "poison", "poison", "b")]
     proxy.before = lambda path, body: answer if b"poison" in body else None
 
-    eventually(lambda: not service.step() or answer[0] != 503, "the dashboard is no longer taken to be unavailable")
+    eventually(
+        lambda: not service.step() or answer[0] in (413, 500), "the dashboard is no longer taken to be unavailable"
+    )
     service.step()
 
     worker = SourceWorker.objects.get()
@@ -375,14 +407,15 @@ def test_a_record_that_is_refused_with_its_view_is_sent_without(start, proxy):
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("answer", [(500, b""), (502, b""), HANG_UP])
-def test_one_failed_request_is_not_a_refusal(start, proxy, caplog, answer):
+def test_one_failed_request_is_not_a_refusal(start, proxy, answer):
     service, answers = start(), [answer]
     task_id = service.fail()
     proxy.before = lambda path, body: answers.pop() if path == "records" and answers else None
 
+    service.step()
     assert not service.step()
 
-    assert (list_identities(), list_log_lines(caplog)) == ([task_id], [])
+    assert (list_identities(), service.dashboard.last_refusal) == ([task_id], "")
 
 
 def test_a_dashboard_that_stores_nothing_is_not_asked_about_every_record(start, proxy):
@@ -448,8 +481,142 @@ def test_a_busy_dashboard_is_not_an_error(start, proxy, caplog):
     answers = {"records": (429, b""), "claims": (429, b"")}
     proxy.before = lambda path, body: answers.pop(path, None)
 
-    assert isinstance(service.step(), DashboardBusy)
+    assert all(isinstance(service.step(), DashboardBusy) for _ in range(2))
     assert (list_log_lines(caplog), DeadLetter.objects.count()) == ([], 1)
+
+
+def watch_uploads(proxy, answer=lambda kinds: None):
+    """Return a list that receives the kinds of the records in each upload. `answer` can replace the response."""
+    uploads = []
+
+    def before(path, body):
+        if path != "records":
+            return None
+        uploads.append([record["kind"] for record in json.loads(body)["records"]])
+        return answer(uploads[-1])
+
+    proxy.before = before
+    return uploads
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_retry_after_is_read_as_seconds_or_as_a_date_on_the_servers_clock(start, proxy, status):
+    service, proxy.before = start(), lambda path, body: (status, b"")
+    dates = {"Sun, 06 Nov 1994 08:49:37 GMT": 37, "Sun Nov  6 08:49:09 1994": 9, "Sat, 05 Nov 1994 08:49:37 GMT": 0}
+
+    for value, seconds in {"25": 25, "86400": 60, "-1": 0, "nan": 0, "soon": 0, **dates}.items():
+        proxy.headers = {"Retry-After": value, "Date": "Sun, 06 Nov 1994 08:49:00 GMT"}
+        assert service.step().retry_after == seconds
+
+
+def test_failures_that_must_wait_hold_up_only_their_own_endings(start, proxy, lea):
+    service = start()
+    recover(service, lea)
+    failing, succeeding = service.run_task(service.fail()), service.run_task("other")
+    uploads = watch_uploads(proxy, lambda kinds: (429, b"") if "failure" in kinds else None)
+    proxy.headers = {"Retry-After": "60"}
+    assert service.step()
+
+    service.deliveries.end(failing, "FAILURE")
+    service.deliveries.end(succeeding, "SUCCESS")
+    assert [service.communicate(), service.communicate()] == [None, None]
+    assert not service.reporter.communicate(is_last_pass=True)
+
+    assert uploads == [["running", "running"], ["failure"], ["ended"], ["acknowledgement"]]
+
+
+def test_heartbeats_and_claims_that_must_wait_hold_up_no_failure(start, proxy):
+    service = start()
+    service.step()
+    proxy.headers, proxy.before = {"Retry-After": "60"}, lambda path, body: None if path == "records" else (429, b"")
+    assert service.step()
+    service.communicate()
+    task_id = service.fail()
+    proxy.paths.clear()
+
+    assert not service.communicate()
+
+    assert (proxy.paths, list_identities()) == (["records"], [task_id])
+
+
+@pytest.mark.parametrize("ending", ["shutdown", "failed recovery"])
+def test_failures_gather_for_upload_seconds_and_receipts_do_not(start, proxy, ending):
+    service, uploads = start(), watch_uploads(proxy)
+    proxy.after = lambda path, body: (200, json.dumps({**json.loads(body), "upload_seconds": 15}).encode())
+    for _ in range(3):
+        service.fail()
+        service.communicate()
+    service.capture.add_receipt(task_name="charge", token="unknown")
+    service.communicate()
+
+    token = "unknown" if ending == "failed recovery" else None
+    service.capture.spool.add({"kind": "failure", "type": "charge", "body": "x", "token": token})
+    service.reporter.communicate(is_last_pass=ending == "shutdown")
+
+    assert uploads == [["failure"], ["receipt"], ["failure"] * 3]
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("answer", [(504, b""), (502, b""), (503, b"")])
+def test_overload_sets_nothing_aside_and_costs_one_upload_for_each_attempt(start, proxy, answer):
+    service = start()
+    task_ids = sorted(service.fail() for _ in range(3))
+    uploads = watch_uploads(proxy, lambda kinds: answer if kinds else None)
+
+    assert all(service.retry() for _ in range(10))
+
+    assert (sum(map(bool, uploads)), proxy.paths.count("heartbeats")) == (10, 1)
+    watch_uploads(proxy)
+    assert (service.retry(), list_identities(), service.dashboard.last_refusal) == (None, task_ids, "")
+
+
+def test_running_task_is_offered_until_the_dashboard_is_back(start, proxy):
+    service = start()
+    service.run_task("1")
+    watch_uploads(proxy, lambda kinds: (502, b""))
+    assert all(service.retry() for _ in range(7))
+
+    uploads = watch_uploads(proxy)
+
+    assert (service.retry(), service.retry(), uploads) == (None, None, [["running"]])
+
+
+def test_task_that_ran_long_last_time_is_reported_with_the_ending_of_another(start, proxy):
+    service, uploads = start(), watch_uploads(proxy)
+    delivery = service.run_task("long")
+    service.communicate()
+
+    for task_id in ("short", "next"):
+        service.deliveries.end(delivery, "SUCCESS")
+        delivery = service.run_task(task_id, age=-60)
+        service.communicate()
+
+    assert uploads == [["running"], ["ended", "running"], ["ended"]]
+
+
+def test_poller_is_back_within_five_seconds_of_a_long_outage(start, proxy):
+    service = start()
+    service.step()
+    proxy.before = lambda path, body: (502, b"") if path == "claims" else None
+
+    assert all(service.step() for _ in range(6))
+
+    assert service.reporter.claim_backoff.seconds_left <= 5
+
+
+def test_failed_recovery_that_cannot_be_sent_stops_claims_only_for_a_while(start, proxy, lea, monkeypatch):
+    service = start()
+    recover(service, lea)
+    service.capture.spool.add({"kind": "failure", "type": "charge", "body": "x", "token": "unknown"})
+    watch_uploads(proxy, lambda kinds: (503, b"") if "failure" in kinds else None)
+    proxy.headers = {"Retry-After": "60"}
+    assert all(service.step() for _ in range(5))
+    assert (service.communicate(), service.consume()) == (None, [])
+
+    monkeypatch.setattr("deadletters.client.sending.reporter.MAX_CLAIM_PAUSE_SECONDS", 0)
+    service.communicate()
+
+    assert len(service.consume()) == 1
 
 
 def test_times_are_corrected_by_the_dashboards_clock(start, proxy):
@@ -522,6 +689,39 @@ def test_a_recovery_waits_while_the_workers_broker_is_unreachable(start, lea, mo
     eventually(lambda: not service.step() and service.consume(), "the task is published")
     service.step()
     assert not any("broker" in warning for warning in SourceWorker.objects.get().warnings)
+
+
+def test_a_worker_that_does_not_poll_claims_only_when_a_heartbeat_tells_it_to(start, proxy, lea):
+    fleet = [start() for _ in range(9)]
+    service = fleet[4]
+    for each in [*fleet, service]:
+        each.step()
+    proxy.paths.clear()
+
+    recover(service, lea)
+    assert proxy.paths == ["heartbeats", "records"]
+
+    pass_time(2)
+    proxy.after = lambda path, body: (502, b"") if path == "claims" else None
+    assert service.step()
+    proxy.after = lambda path, body: None
+    service.step()  # No recovery is waiting any more, but the lost claim is repeated.
+    assert len(service.consume()) == 1
+
+
+def test_routes_are_sent_again_only_if_the_dashboard_does_not_confirm_them(start, proxy):
+    service, bodies = start(), []
+    proxy.before = lambda path, body: bodies.append(body) if path == "heartbeats" else None
+    service.reporter.send_heartbeat()
+    service.reporter.send_heartbeat()
+    SourceWorker.objects.all().delete()
+    service.reporter.send_heartbeat()
+    assert SourceWorker.objects.get().routes == service.reporter.routes
+
+    proxy.after = lambda path, body: (200, b'{"source": "billing"}')  # The dashboard has been rolled back.
+    service.reporter.send_heartbeat()
+    service.reporter.send_heartbeat()
+    assert [b'"routes"' in body for body in bodies] == [True, False, False, True, False, True, True]
 
 
 def test_a_recovery_is_not_published_once_its_lease_may_have_ended(start, proxy, lea):
@@ -627,3 +827,15 @@ def test_pickle_is_published_only_with_the_option_that_the_refusal_names(start, 
     services.recover(user=lea, dead_letter_id=letter.pk)
     start(allow_pickle=True).step()
     assert len(service.consume()) == 1
+
+
+def test_worker_takes_the_interval_of_its_heartbeats_from_the_dashboard(start, monkeypatch):
+    monkeypatch.setattr("deadletters.connectors.remote.pace.WORKERS_PER_INTERVAL", 1)
+    fleet = [start() for _ in range(9)]
+    for each in [*fleet, fleet[4]]:
+        each.step()
+    reception.check()
+
+    for service, seconds in [(fleet[0], 20), (fleet[4], 60)]:
+        service.step()
+        assert service.reporter.next_heartbeat - service.reporter.heartbeat_phase == pytest.approx(seconds)

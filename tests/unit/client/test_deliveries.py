@@ -9,16 +9,14 @@ import time
 from base64 import b64decode
 from datetime import UTC, datetime
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 from celery import Celery
 from kombu.message import Message
 
-from deadletters.client.sending.reporter import DashboardBusy, DashboardError, Reporter
 from deadletters.client.storage import journal
 from deadletters.client.storage.capture import Capture, Options
-from deadletters.client.storage.deliveries import MAX_REPORT_ATTEMPTS, Deliveries
+from deadletters.client.storage.deliveries import Deliveries
 from deadletters.client.storage.spool import create_record_id
 from deadletters.common import typed_json
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING
@@ -229,7 +227,7 @@ def test_long_tasks_are_reported_once_and_young_ones_at_a_shutdown(old):
     for expected in (long, young):
         records = list(old.describe_running())
         assert [record["record_id"] for record in records] == [expected.record_id]
-        old.count_report(records, is_sent=True)
+        old.mark_answered(records)
         old.begin_shutdown()
 
     old.close()
@@ -243,22 +241,6 @@ def test_option_keeps_running_tasks_off_the_dashboard(tmp_path):
     worker.begin_shutdown()
 
     assert list(worker.describe_running()) == []
-
-
-@pytest.mark.parametrize("error", [DashboardBusy, DashboardError])
-def test_running_task_is_offered_until_it_is_copied_while_the_spool_cannot_be_sent(old, error):
-    delivery = old.start(age=60)
-    old.capture.spool.add({"kind": "success", "id": "other"})
-    replies = [error("No copies.")] * MAX_REPORT_ATTEMPTS + [None]
-    dashboard = Mock(send_records=Mock(side_effect=error("Not now.")), send_running=Mock(side_effect=replies))
-    worker = Mock(app=old.app, deliveries=old, get_queues=list, has_lost_broker=bool)
-
-    for _ in range(len(replies) + 1):
-        with pytest.raises(error, match="Not now"):
-            Reporter(old.capture, dashboard, worker).communicate(is_last_pass=False)
-
-    copies = [record for call in dashboard.send_running.call_args_list for record in call.args[1]]
-    assert [record["record_id"] for record in copies] == [delivery.record_id] * len(replies)
 
 
 def test_request_that_the_pool_drops_is_erased(old):

@@ -6,14 +6,14 @@ from contextlib import suppress
 
 import pytest
 
-from deadletters.connectors.celery import running
+from deadletters.connectors.celery import reachability
 
 REFUSAL = b"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Bearer\r\n\r\n"
 
 
 @pytest.mark.parametrize(("seconds_per_byte", "timeout", "is_answering"), [(0, 30, True), (0.05, 0.3, False)])
 def test_the_timeout_covers_the_whole_response(monkeypatch, seconds_per_byte, timeout, is_answering):
-    monkeypatch.setattr(running, "TIMEOUT_SECONDS", timeout)
+    monkeypatch.setattr(reachability, "TIMEOUT_SECONDS", timeout)
     finished = threading.Event()
 
     def respond():
@@ -26,7 +26,7 @@ def test_the_timeout_covers_the_whole_response(monkeypatch, seconds_per_byte, ti
     with socket.create_server(("127.0.0.1", 0)) as server:
         thread = threading.Thread(target=respond)
         thread.start()
-        result = running.is_answering(f"http://127.0.0.1:{server.getsockname()[1]}/")
+        result = not reachability.find_problem(f"http://127.0.0.1:{server.getsockname()[1]}/")
         finished.set()
         thread.join()
 

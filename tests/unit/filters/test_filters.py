@@ -251,7 +251,8 @@ def test_chip_links_to_first_page_without_its_term():
     assert (group.value, group.remove_url) == ("KeyError", "?status=given_up&size=25")
 
 
-def test_description_includes_every_term():
+def test_description_includes_every_term(time_machine):
+    time_machine.move_to(NOON, tick=False)  # The chip for "24h" shows the current minute.
     filters = LetterFilter.parse(LETTER_PARAMS)
 
     assert all(chip.value in filters.describe() for chip in filters.chips())

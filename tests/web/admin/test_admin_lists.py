@@ -64,8 +64,8 @@ def capture_list_queries(staff_client, model, query=""):
     assert response.status_code == 200
     table = f'FROM "{model._meta.db_table}"'
     # Errors that are not indexed yet are loaded by ID.
-    by_id = 'WHERE "wh_dead_letters"."dead_letter_id" IN (\''
-    statements = [query["sql"] for query in queries if table in query["sql"] and by_id not in query["sql"]]
+    by_id = re.compile(r"""WHERE \(?"wh_dead_letters"."dead_letter_id" IN \('""")
+    statements = [query["sql"] for query in queries if table in query["sql"] and not by_id.search(query["sql"])]
     return statements, response.content.decode()
 
 

@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from deadletters import tasks
 from deadletters.common.failures.warnings import BROKER_HAS_TASK_WARNING, WORKER_DIED_WARNING
-from deadletters.connectors.celery import running
+from deadletters.connectors.celery import reachability, running
 from deadletters.connectors.celery.connector import CeleryConnector, LocalDashboard
 from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.remote.services import remove_source
@@ -75,7 +75,7 @@ def worker():
 def web_server(monkeypatch):
     """Stand in for the request to the web server, which the Celery suite makes for real."""
     state = {"is_up": True}
-    monkeypatch.setattr(running, "is_answering", lambda _url: state["is_up"])
+    monkeypatch.setattr(reachability, "find_problem", lambda _url: "" if state["is_up"] else "status 502")
     return state
 
 
@@ -276,7 +276,7 @@ def test_worker_of_our_own_queues_sends_heartbeats_if_it_reports_a_task(monkeypa
     dashboard = LocalDashboard(CeleryConnector("celery", spool_dir=tmp_path), app)
     status = {"worker_id": str(uuid4()), "dropped": 0}
 
-    dashboard.send_running(status, [death(type=name, worker_id=status["worker_id"])])
+    dashboard.send_running([death(type=name, worker_id=status["worker_id"])])
     dashboard.send_heartbeat(status)
 
     assert (TaskDelivery.objects.count(), SourceWorker.objects.count()) == (count, count)

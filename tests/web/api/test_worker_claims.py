@@ -30,7 +30,8 @@ from tests.support.runs import SINGLE_BATCH, start_run
 
 pytestmark = pytest.mark.django_db
 
-LEASE = 31
+LEASE = 46
+"""A lease, and the further silence that the interval between heartbeats allows its holder."""
 PATIENCE = 601
 
 

@@ -11,13 +11,12 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import OperationalError
 
-from deadletters.api.workers import MAX_UPLOADS
 from deadletters.connectors.base import Batch
 from deadletters.connectors.celery import heartbeats
 from deadletters.connectors.importing.evidence import SUCCESS_WARNING
 from deadletters.connectors.importing.importer import store_batch
 from deadletters.connectors.importing.storage import COPY_WARNING
-from deadletters.connectors.remote import batches, tokens
+from deadletters.connectors.remote import admission, batches, tokens
 from deadletters.letters.services.edit import check_task_edit
 from deadletters.models import DeadLetter, OperatorAction, RecoveryStatus, SourceWorker
 from queues.models import OutboxMessage
@@ -76,6 +75,7 @@ def test_repeated_batch_changes_nothing_and_is_not_audited(worker):
 
 
 def test_number_of_queries_does_not_grow_with_the_batch(worker, django_assert_max_num_queries):
+    worker.beat()  # The first request also records the URL.
     with django_assert_max_num_queries(22):
         worker.send(*(failure(id=f"task-{number}") for number in range(100)))
 
@@ -177,7 +177,8 @@ def test_unavailable_database_is_reported_as_temporary(worker, monkeypatch):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_busy_source_delays_only_its_own_failures(worker, operator):
+def test_busy_source_delays_only_its_own_failures(worker, operator, monkeypatch):
+    monkeypatch.setattr(batches, "WSGI_LOCK_SECONDS", 0.01)
     letter = recover_and_drain(worker.fail(), operator)
     with open_connection() as other, other.transaction():
         other.execute("SELECT pg_advisory_xact_lock(hashtext('deadletters_import'), hashtext('billing'))")
@@ -189,7 +190,6 @@ def test_busy_source_delays_only_its_own_failures(worker, operator):
 
         assert (response.status_code, response["Retry-After"]) == (429, "1")
         assert not OutboxMessage.objects.exists()
-        assert worker.post("records", '{"records": [{"kind": "failure", "never parsed"').status_code == 429
         assert worker.send(receipt(recovery["token"])) == ["stored"]
         RemoteWorker("shipping").fail()
     assert DeadLetter.objects.get(source_table="billing", pk=letter.pk).recovery_status == RecoveryStatus.RECOVERED
@@ -292,7 +292,8 @@ def test_heartbeat_is_bounded_and_keeps_the_fields_that_it_leaves_out(worker):
 
 
 def test_oldest_workers_are_forgotten_unless_they_have_lost_records(worker, monkeypatch):
-    monkeypatch.setattr(heartbeats, "MAX_WORKERS", 3)
+    monkeypatch.setattr(heartbeats, "MAX_GONE_WORKERS", 3)
+    monkeypatch.setattr(heartbeats, "PRUNE_EVERY", 1)
     RemoteWorker("shipping").beat(name="other", is_stopped=True)
 
     for number in range(5):
@@ -304,9 +305,8 @@ def test_oldest_workers_are_forgotten_unless_they_have_lost_records(worker, monk
 def test_slow_uploads_of_one_source_hold_few_threads_and_delay_no_other_request(live_server, monkeypatch):
     noisy, quiet = RemoteWorker("noisy"), RemoteWorker("quiet")
     large = failure(body="x" * 200_000)
-    monkeypatch.setattr("deadletters.api.workers.MAX_UPLOAD_SECONDS", TIMEOUT)
     with ExitStack() as stack:
-        uploads = [stack.enter_context(closing(HTTPConnection(live_server.url[7:]))) for _ in range(MAX_UPLOADS + 1)]
+        uploads = [stack.enter_context(closing(HTTPConnection(live_server.url[7:]))) for _ in range(3)]
         body = json.dumps({"records": [], "padding": "x" * 200_000}).encode()
         for upload in uploads:
             headers = {"Authorization": f"Bearer {noisy.token}", "Content-Type": "application/json"}
@@ -314,7 +314,7 @@ def test_slow_uploads_of_one_source_hold_few_threads_and_delay_no_other_request(
 
         (answered,), _, _ = select([upload.sock for upload in uploads], [], [], TIMEOUT)
         assert (noisy.send(failure()), quiet.send(large)) == (["stored"], ["stored"])
-        monkeypatch.setattr("deadletters.api.workers.MAX_UPLOAD_SECONDS", 0)
+        monkeypatch.setattr(admission, "STALLED_SECONDS", 0)
         assert noisy.send(large) == ["stored"]  # Uploads that never end do not lock out their source.
 
         for upload in uploads:

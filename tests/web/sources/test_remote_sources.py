@@ -17,7 +17,6 @@ from django.utils import timezone
 from deadletters import tasks
 from deadletters.alerts.conditions import find_silent_connectors
 from deadletters.connectors.celery.connector import LocalDashboard
-from deadletters.connectors.celery.workers import MAX_LISTED
 from deadletters.connectors.importing.importer import run_import
 from deadletters.connectors.importing.storage import store_messages
 from deadletters.connectors.registry import get_connector, load_all_connectors
@@ -33,6 +32,7 @@ from deadletters.models import (
     SourceToken,
     SourceWorker,
 )
+from deadletters.reports.fleets import MAX_LISTED
 from tests.support.connectors import build_message, configure_memory_connector, create_worker
 from tests.support.factories import create_user
 from tests.support.html import HTMX, get_form_data, get_text, select, select_one

@@ -1,0 +1,52 @@
+"""Name the records that a stopping worker may leave behind. If its disk goes with it, the log is their only trace."""
+
+import threading
+import time
+from itertools import islice
+
+from deadletters.client.logs import log
+from deadletters.client.storage.spool import MAX_LOGGED, Spool, describe
+
+MAX_READ = 20_000
+READ_SECONDS = 3
+NAMES_PER_LINE = 10
+"""The longest names still fit into a line of the log."""
+
+
+class UnsentLog:
+    """Logs each record once, up to `MAX_LOGGED`. It can be called again as further tasks fail."""
+
+    def __init__(self, spool: Spool) -> None:
+        self.spool = spool
+        self.lock = threading.Lock()
+        self.count = 0
+        self.seen: set[str] = set()
+        self.others: dict[str, str] = {}
+
+    def write(self, *, only_failures: bool = False) -> None:
+        """Log the failures, and then the other records. Leave those out while more failures can follow."""
+        with self.lock:
+            deadline, failures = time.monotonic() + READ_SECONDS, list[str]()
+            limit = MAX_READ - len(self.seen) if self.count < MAX_LOGGED else 0
+            for record in islice(self.spool.read_unsent(skip=self.seen), limit):
+                self.seen.add(record["record_id"])
+                if record.get("kind") == "failure":
+                    failures.append(describe(record))
+                elif record.get("type") or record.get("id"):
+                    self.others[record["record_id"]] = describe(record)
+                if self.count + len(failures) >= MAX_LOGGED or time.monotonic() > deadline:
+                    break
+            self._write_lines(failures)
+            if not only_failures:
+                self._write_lines([text for name, text in self.others.items() if self.spool.contains(name)])
+                self.others.clear()
+
+    def _write_lines(self, names: list[str]) -> None:
+        names = names[: MAX_LOGGED - self.count]
+        for start in range(0, len(names), NAMES_PER_LINE):
+            line = names[start : start + NAMES_PER_LINE]
+            # With the numbers, no line is suppressed as a repeat.
+            log.error("Not sent so far (%d to %d): %s", self.count + 1, self.count + len(line), ", ".join(line))
+            self.count += len(line)
+        if names and self.count == MAX_LOGGED:
+            log.error("No more than %d unsent records are named.", MAX_LOGGED)

@@ -1,0 +1,142 @@
+"""Upload batches of records, and tell a record that makes requests fail from a dashboard that is overloaded."""
+
+import json
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from deadletters.client.sending.api import ConnectionLost, RequestFailed
+from deadletters.client.storage.spool import BATCH_BYTES, BATCH_SIZE, Record
+
+ATTEMPTS = 3
+"""How many requests in a row must fail, without a clear refusal, before their content is suspected."""
+SHRINK_FACTOR = 8
+"""Each step of that search costs a wait, so halving would hold up the other records for minutes."""
+MAX_SUSPECTS = 10_000
+
+
+@dataclass
+class Suspect:
+    """A record that has failed in a request of its own, when `stored_count` records of its kind had been stored."""
+
+    stored_count: int
+    is_refused: bool = False
+
+
+class Uploader:
+    """Sends one sequence of records.
+
+    A status such as 413 or 500 blames the content, so the batch is halved at once. A timeout, a lost connection or a
+    status such as 503 may mean overload, so each one is raised and the caller waits. If they go on while empty requests
+    work, the batches shrink, and a record that fails alone lets the others pass. It counts as refused only if it still
+    fails after another has been stored.
+
+    Args:
+        post: Makes one request, and deals with the result for each record.
+        refuse: Takes a record out of the sequence. It is also given the reason.
+    """
+
+    def __init__(self, post: Callable[[list[Record]], None], refuse: Callable[[Record, str], None]) -> None:
+        self.post, self.refuse = post, refuse
+        self.limit, self.failure_count = BATCH_SIZE, 0
+        self.is_check_due = False
+        self.stored_counts = Counter[str]()
+        self.suspects: dict[str, Suspect] = {}
+        self.skipped: dict[str, object] = {}
+        """The task ID of each record that waits until the others have had their turn."""
+
+    def send(self, read_batches: Callable[[], Iterable[list[Record]]], seconds: float) -> bool:
+        """Send until `seconds` have passed. Return True if no records remain. Raises DashboardError."""
+        deadline = time.monotonic() + seconds
+        for _ in range(2 if self.skipped else 1):
+            for batch in read_batches():
+                records = [record for record in batch if not self._is_skipped(record)]
+                while records:
+                    size = self._choose_size(records)
+                    if self._send_batch(records[:size]):
+                        del records[:size]
+                    if time.monotonic() > deadline:
+                        return False
+            self.skipped.clear()
+        self.limit, self.failure_count = BATCH_SIZE, 0
+        return True
+
+    def _is_skipped(self, record: Record) -> bool:
+        # Until a task's failure is stored, the dashboard must keep its copy of the running task.
+        is_early = record.get("kind") == "ended" and record.get("id") in self.skipped.values()
+        return is_early or record["record_id"] in self.skipped
+
+    def _choose_size(self, records: list[Record]) -> int:
+        """Return how many records the next request takes. A suspect is sent alone."""
+        for index, record in enumerate(records[: self.limit]):
+            if record["record_id"] in self.suspects:
+                return index or 1
+        return self.limit
+
+    def _send_batch(self, batch: list[Record]) -> bool:
+        """Return False if the records are to be sent again at once, in a smaller request."""
+        if self.is_check_due:
+            self._check_empty_request()
+        try:
+            self.post(batch)
+        except RequestFailed as error:
+            if not self._is_caused_by(batch, error):
+                raise
+            if len(batch) > 1:
+                self.limit, self.failure_count = len(batch) // 2, 0
+                return False
+            if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and self.failure_count < ATTEMPTS:
+                return False
+            self._suspect(batch[0]).is_refused = True
+            if not error.retry_after and batch[0].pop("decoded", None):  # It may be what makes the record too large.
+                return False
+            self.refuse(batch[0], str(error))
+            if error.retry_after:
+                raise
+        else:
+            self.limit = min(self.limit + len(batch), BATCH_SIZE)
+            for record in batch:
+                self.stored_counts[str(record.get("kind"))] += 1
+                self.suspects.pop(record["record_id"], None)
+        self.failure_count = 0
+        return True
+
+    def _is_caused_by(self, batch: list[Record], error: RequestFailed) -> bool:
+        """Return True if the content is to blame for an error. If that is unclear, narrow down the next attempt."""
+        record, suspect = batch[0], self.suspects.get(batch[0]["record_id"])
+        blames_content = 400 <= (error.status or 0) <= 500 and error.status != HTTPStatus.REQUEST_TIMEOUT
+        is_refusal = blames_content or (suspect is not None and suspect.is_refused)
+        self.failure_count += 1
+        if not is_refusal and self.failure_count < ATTEMPTS:
+            return False
+        if error.retry_after:
+            self.is_check_due = True
+        else:
+            self._check_empty_request()
+        if is_refusal:
+            return True
+        if len(batch) > 1:
+            self.limit = len(batch) // SHRINK_FACTOR or 1
+            return False
+        if isinstance(error, ConnectionLost) and len(json.dumps(record)) > BATCH_BYTES:
+            return True  # A proxy may refuse a large body by closing the connection.
+        if self._suspect(record).stored_count < self.stored_counts[str(record.get("kind"))]:
+            return True
+        self.skipped[record["record_id"]] = record.get("id")
+        return False
+
+    def _check_empty_request(self) -> None:
+        """Raise an error, and end the search, if requests fail whatever their content."""
+        self.is_check_due = False
+        try:
+            self.post([])
+        except RequestFailed:
+            self.limit, self.failure_count = BATCH_SIZE, 0
+            raise
+
+    def _suspect(self, record: Record) -> Suspect:
+        if len(self.suspects) >= MAX_SUSPECTS:
+            self.suspects, self.skipped = {}, {}
+        return self.suspects.setdefault(record["record_id"], Suspect(self.stored_counts[str(record.get("kind"))]))

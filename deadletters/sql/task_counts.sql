@@ -1,0 +1,44 @@
+-- Count the outcomes of each task. See connectors/celery/task_counts.py.
+
+-- Adds a heartbeat's counts to the hour in which they began, p_age ago. A function keeps the plan, which takes longer to
+-- make than to run.
+--
+-- p_limit, p_reserved: MAX_TASKS and RESERVED_TASKS. The stored rows are counted only if a task is new in its hour.
+-- Locks: the rows of the reported tasks, in the order of their names.
+CREATE FUNCTION deadletters_add_task_counts(p_source text, p_rows jsonb, p_age interval, p_limit integer, p_reserved integer)
+RETURNS void LANGUAGE plpgsql{{by_key}} AS $$
+BEGIN
+    WITH batch AS NOT MATERIALIZED (
+        SELECT started_at, date_trunc('hour', started_at, 'UTC') AS hour
+          FROM (SELECT statement_timestamp() - p_age) AS b(started_at)
+    ), stored AS NOT MATERIALIZED (
+        SELECT task FROM deadletters_task_counts WHERE source = p_source AND hour = (SELECT hour FROM batch)
+    ), reported AS (
+        SELECT *, (SELECT true FROM stored WHERE stored.task = r.task) AS is_stored
+          FROM jsonb_to_recordset(p_rows)
+               AS r(task text, succeeded bigint, failed bigint, logged_error bigint, without_exception bigint)
+    ), numbered AS (
+        SELECT *, row_number() OVER (PARTITION BY is_stored ORDER BY logged_error DESC, failed DESC) AS number
+          FROM reported
+    )
+    INSERT INTO deadletters_task_counts AS c (
+           source, hour, task, started_at, succeeded, failed, logged_error, without_exception,
+           succeeded_since_failure, failure_reported_at, last_logged_at)
+    SELECT p_source, hour, task, started_at, succeeded, failed, logged_error, without_exception,
+           0, CASE WHEN failed > 0 THEN statement_timestamp() END, CASE WHEN logged_error > 0 THEN now() END
+      FROM numbered, batch
+     WHERE is_stored
+        OR (SELECT count(*) FROM stored) + number <= p_limit - CASE WHEN logged_error > 0 THEN 0 ELSE p_reserved END
+     ORDER BY task
+        ON CONFLICT (source, hour, task) DO UPDATE
+       SET started_at = least(coalesce(c.started_at, c.hour), excluded.started_at),
+           succeeded = c.succeeded + excluded.succeeded, failed = c.failed + excluded.failed,
+           logged_error = c.logged_error + excluded.logged_error,
+           without_exception = c.without_exception + excluded.without_exception,
+           succeeded_since_failure = CASE
+               WHEN excluded.failed > 0 THEN 0
+               WHEN excluded.started_at >= c.failure_reported_at THEN c.succeeded_since_failure + excluded.succeeded
+               ELSE c.succeeded_since_failure END,
+           failure_reported_at = greatest(c.failure_reported_at, excluded.failure_reported_at),
+           last_logged_at = greatest(c.last_logged_at, excluded.last_logged_at);
+END $$;

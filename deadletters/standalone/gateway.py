@@ -1,0 +1,313 @@
+"""Run a WSGI application so that neither slow clients nor busy workers keep operators waiting.
+
+A WSGI server reads a body in the thread that handles the request, without a timeout, and has one queue for all
+requests. Django's own ASGI handler opens a thread and a database connection for each request, without a limit. Here,
+the event loop does all the waiting for clients, and complete requests go to one of two bounded pools of threads.
+"""
+
+import asyncio
+import sys
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Generator, Hashable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from http import HTTPStatus
+from io import BytesIO
+from typing import Any, TypeVar
+from urllib.parse import unquote_to_bytes
+from wsgiref.types import WSGIApplication, WSGIEnvironment
+
+from django.db import close_old_connections, connections
+from django.http import HttpResponse
+from django.utils.translation import gettext as _
+
+from deadletters.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
+from deadletters.connectors.remote.batches import can_wait
+from deadletters.core.requests import WAS_QUEUED, WAS_REFUSED
+from deadletters.standalone.fair_queue import FairQueue, Overloaded
+
+T = TypeVar("T")
+Message = dict[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+
+BODY_SECONDS = 5
+"""A body has this long to arrive, and one more second for each `MIN_BYTES_PER_SECOND` that have arrived."""
+MIN_BYTES_PER_SECOND = 10_000
+MAX_SILENCE_SECONDS = 20
+MAX_BUFFERED_BYTES = 32 * 1024 * 1024
+SMALL_BODY_BYTES = 64 * 1024
+"""This much of each body is not counted, so that large uploads do not keep out heartbeats and forms."""
+RESPONSE_PART_BYTES = 64 * 1024
+STALLED_DOWNLOAD_SECONDS = 300
+YIELD_SECONDS = 0.5
+"""How long an upload of failures waits for pages, which compete with it for the GIL after each query."""
+MAX_VERIFIED_SENDERS = 1000
+IDLE_SECONDS = 60
+"""After this, an unused thread closes its database connection. Django would do so only in the next request."""
+
+
+class Threads:
+    """Runs each function in the free thread that was used last.
+
+    PostgreSQL caches about 10 MB of plans for each connection. The threads of one executor would take turns, so that
+    after a single burst even a light load would keep all their connections open.
+    """
+
+    def __init__(self, count: int) -> None:
+        self.queue = FairQueue(count)
+        self.free = [ThreadPoolExecutor(1) for _number in range(count)]
+        self.idle_timers: dict[ThreadPoolExecutor, asyncio.TimerHandle] = {}
+        self.all_free = asyncio.Event()
+        self.all_free.set()
+        self.busy_since = 0.0
+
+    async def wait_until_free(self, queued_at: float) -> None:
+        """Wait until no thread is busy, but only for `YIELD_SECONDS` after `busy_since` or `queued_at`.
+
+        Without `queued_at`, consecutive pages or parts of an export would each let only a few uploads through.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(min(self.busy_since, queued_at) + YIELD_SECONDS):
+                await self.all_free.wait()
+
+    async def run(self, function: Callable[[], T], key: Hashable = None, *, yields_to: "Threads | None" = None) -> T:
+        """Wait for a thread, and return the function's result. See `FairQueue.take_turn` for the key."""
+        loop = asyncio.get_running_loop()
+        queued_at = loop.time()
+        async with self.queue.take_turn(key):
+            if yields_to:
+                await yields_to.wait_until_free(queued_at)
+            if self.all_free.is_set():
+                self.all_free.clear()
+                self.busy_since = loop.time()
+            thread = self.free.pop()
+            if timer := self.idle_timers.get(thread):
+                timer.cancel()
+            try:
+                return await loop.run_in_executor(thread, function)
+            finally:
+                self.idle_timers[thread] = loop.call_later(IDLE_SECONDS, thread.submit, connections.close_all)
+                self.free.append(thread)
+                if len(self.free) == self.queue.threads:
+                    self.all_free.set()
+
+
+class Allowance:
+    """A limited amount, of which no sender can deny the others more than half. Only the event loop uses it."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.used: Counter[str] = Counter()
+
+    def has_room(self, sender: str, *, apart_from: int = 0) -> bool:
+        """Return whether the sender may take more, disregarding an amount that it has."""
+        half, own = self.limit // 2, self.used[sender] - apart_from
+        others = sum(min(amount, half) for name, amount in self.used.items() if name != sender)
+        return own < half and own + others < self.limit
+
+    def add(self, sender: str, amount: int) -> None:
+        """Take an amount, or return a negative one."""
+        self.used[sender] += amount
+        if not self.used[sender]:
+            del self.used[sender]
+
+
+class Pool:
+    """An ASGI application that runs a WSGI application in its own threads.
+
+    Args:
+        application: The WSGI application.
+        threads: The most threads. Each keeps a database connection.
+        max_body_bytes: A longer body is refused with status 413.
+        needs_token: Whether status 200 proves that a token is valid. If so, all unverified senders together get one
+            sender's share of the threads and memory.
+        yields_to: A pool for whose requests an upload of failures waits, for up to `YIELD_SECONDS`.
+    """
+
+    def __init__(
+        self,
+        application: WSGIApplication,
+        *,
+        threads: int,
+        max_body_bytes: int,
+        needs_token: bool = False,
+        yields_to: "Pool | None" = None,
+    ) -> None:
+        self.yields_to = yields_to
+        self.application = application
+        self.max_body_bytes = max_body_bytes
+        self.threads = Threads(threads)
+        self.refused_senders: deque[str] = deque(maxlen=100)
+        self.needs_token = needs_token
+        self.verified_senders: deque[str] = deque(maxlen=MAX_VERIFIED_SENDERS)
+        self.memory = Allowance(MAX_BUFFERED_BYTES)
+
+    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        environ = _build_environ(scope)
+        # Without a length, Django reads nothing, and the views answer with status 411.
+        length = int(environ.get("CONTENT_LENGTH", "").lstrip("0") or 0)  # int() limits the number of digits.
+        if length > self.max_body_bytes:
+            status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+            await _send_error(send, error_response(status, "too_large", _("The request is too large.")))
+            return
+        # Without the address, an anonymous flood would use up the sign-in page's share.
+        address = environ.get("HTTP_X_FORWARDED_FOR") or environ["REMOTE_ADDR"]
+        sender = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE") or address
+        body = _Body(self.memory, self._get_share(sender))
+        try:
+            await body.read(receive, length)
+            if body.file.closed:
+                await self._refuse(sender, send)
+            elif body.size < length:
+                message = _("The body did not arrive in time. Send the request again.")
+                await _send_error(send, error_response(HTTPStatus.REQUEST_TIMEOUT, "request_timeout", message))
+            else:
+                if sender in self.refused_senders:
+                    self.refused_senders.remove(sender)
+                    environ[WAS_REFUSED] = True
+                body.file.seek(0)
+                await self._respond(environ | {"wsgi.input": body.file, WAS_QUEUED: True}, sender, receive, send)
+        except Overloaded:
+            await self._refuse(sender, send)
+        finally:
+            body.discard()
+
+    def _get_share(self, sender: str) -> str:
+        """Return the key under which a sender's threads and memory are counted."""
+        return "unverified" if self.needs_token and sender not in self.verified_senders else sender
+
+    async def _refuse(self, sender: str, send: Send) -> None:
+        if sender not in self.refused_senders:
+            self.refused_senders.append(sender)
+        status, message = HTTPStatus.TOO_MANY_REQUESTS, _("The server is busy. Send the request again.")
+        await _send_error(send, retry_response(status, "busy", message, seconds=RETRY_AFTER_SECONDS))
+
+    async def _respond(self, environ: WSGIEnvironment, sender: str, receive: Receive, send: Send) -> None:
+        """Take a thread for one part of the response at a time, so that a slow download holds none."""
+        start: Message = {"type": "http.response.start"}
+        parts = _run(self.application, environ, start)
+        may_wait = can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
+        pages = self.yields_to.threads if may_wait and self.yields_to else None
+        # A source's failures have their own queue, so that its heartbeats and running tasks do not wait behind them.
+        part = await self.threads.run(lambda: next(parts), (self._get_share(sender), may_wait), yields_to=pages)
+        if self.needs_token and start["status"] == HTTPStatus.OK and sender not in self.verified_senders:
+            self.verified_senders.append(sender)
+        await send(start)
+        await send(part)
+        if not part["more_body"]:
+            return
+        disconnect = asyncio.create_task(_wait_for_disconnect(receive))
+        try:
+            while part["more_body"] and not disconnect.done():
+                part = await self.threads.run(lambda: next(parts))
+                # The error reaches the server, so that the client cannot take the download for complete.
+                async with asyncio.timeout(STALLED_DOWNLOAD_SECONDS):
+                    await send(part)
+        finally:
+            disconnect.cancel()
+            await self.threads.run(parts.close)
+
+
+class _Body:
+    """A request's body in memory. `file` is closed if there was no room for it."""
+
+    def __init__(self, memory: Allowance, sender: str) -> None:
+        self.memory, self.sender = memory, sender
+        self.file = BytesIO()
+        self.size = self.counted = 0
+
+    async def read(self, receive: Receive, length: int) -> None:
+        """Read until the body is complete or late. Even a discarded one is read, or its sender would get a reset."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + BODY_SECONDS
+        with suppress(TimeoutError):
+            while self.size < length:
+                async with asyncio.timeout_at(deadline):
+                    message = await receive()
+                chunk = message.get("body", b"")
+                self._append(chunk)
+                if not message.get("more_body"):
+                    return
+                deadline = min(deadline + len(chunk) / MIN_BYTES_PER_SECOND, clock() + MAX_SILENCE_SECONDS)
+
+    def _append(self, chunk: bytes) -> None:
+        self.size += len(chunk)
+        if self.file.closed:
+            return
+        self.file.write(chunk)
+        if self.size > SMALL_BODY_BYTES:
+            self.counted += len(chunk)
+            self.memory.add(self.sender, len(chunk))
+            if not self.memory.has_room(self.sender, apart_from=self.counted):  # Alone, any body fits.
+                self.discard()
+
+    def discard(self) -> None:
+        self.file.close()
+        self.memory.add(self.sender, -self.counted)
+        self.counted = 0
+
+
+def _build_environ(scope: Message) -> WSGIEnvironment:
+    """Return the variables of PEP 3333, except for `wsgi.input`."""
+    environ: WSGIEnvironment = {
+        "REQUEST_METHOD": scope["method"],
+        "SCRIPT_NAME": "",
+        "PATH_INFO": unquote_to_bytes(scope["raw_path"]).decode("latin-1"),
+        "QUERY_STRING": scope["query_string"].decode("latin-1"),
+        "SERVER_PROTOCOL": f"HTTP/{scope['http_version']}",
+        "SERVER_NAME": scope["server"][0],
+        "SERVER_PORT": str(scope["server"][1]),
+        "REMOTE_ADDR": scope["client"][0],
+        "wsgi.version": (1, 0),
+        "wsgi.url_scheme": scope["scheme"],
+        "wsgi.errors": sys.stderr,
+        "wsgi.multithread": True,
+        "wsgi.multiprocess": True,
+        "wsgi.run_once": False,
+    }
+    for header, raw_value in scope["headers"]:
+        if b"_" in header:  # X_Forwarded_For would pass for the proxy's X-Forwarded-For.
+            continue
+        name, value = header.decode().upper().replace("-", "_"), raw_value.decode("latin-1")
+        if name in ("CONTENT_TYPE", "CONTENT_LENGTH"):
+            environ[name] = value
+        elif (key := f"HTTP_{name}") in environ:
+            environ[key] += (";" if name == "COOKIE" else ",") + value
+        else:
+            environ[key] = value
+    if "HTTP_TRANSFER_ENCODING" in environ:  # It overrides the length (RFC 9112, section 6.3).
+        environ.pop("CONTENT_LENGTH", None)
+    return environ
+
+
+def _run(application: WSGIApplication, environ: WSGIEnvironment, start: Message) -> Generator[Message, None, None]:
+    """Call the application, put the status and headers in `start`, and yield the body. Any thread may resume this."""
+
+    def start_response(status: str, headers: list[tuple[str, str]], _exc_info: object = None) -> Any:
+        start.update(status=int(status[:3]), headers=_encode(headers))
+
+    response: Any = application(environ, start_response)
+    content = b""
+    with closing(response):
+        for chunk in response:
+            if len(content) >= RESPONSE_PART_BYTES:
+                yield {"type": "http.response.body", "body": content, "more_body": True}
+                content = b""
+                close_old_connections()  # As Django does at the start of a request.
+            content += chunk
+    yield {"type": "http.response.body", "body": content, "more_body": False}
+
+
+def _encode(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
+    return [(name.lower().encode(), value.strip().encode("latin-1")) for name, value in headers]
+
+
+async def _send_error(send: Send, response: HttpResponse) -> None:
+    await send({"type": "http.response.start", "status": response.status_code, "headers": _encode(response.items())})
+    await send({"type": "http.response.body", "body": response.content})
+
+
+async def _wait_for_disconnect(receive: Receive) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass

@@ -1,0 +1,23 @@
+"""A shorter way to the endpoints that workers call all the time."""
+
+from collections.abc import Callable
+
+from django.http import HttpRequest, HttpResponse
+from django.urls import resolve
+
+PATHS = [f"/api/v1/worker/{name}/" for name in ("heartbeats", "claims", "records")]
+
+
+class WorkerMiddleware:
+    """Calls a worker's view directly. The later middleware is for browsers, and the view checks the token itself."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponse:
+        if request.method != "POST" or request.path_info not in PATHS:
+            return self.get_response(request)
+        request.get_host()  # Checks ALLOWED_HOSTS, as CommonMiddleware would.
+        response: HttpResponse = resolve(request.path_info).func(request)
+        response["Content-Length"] = len(response.content)
+        return response
