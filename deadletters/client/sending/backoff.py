@@ -8,8 +8,8 @@ MAX_SECONDS = 15
 MAX_SHUTDOWN_SECONDS = 2
 MAX_RETRY_AFTER_SECONDS = 60
 """A proxy's maintenance page may ask for hours, however soon the dashboard is back."""
-MAX_SHUTDOWN_RETRY_AFTER_SECONDS = 10
-"""The most that the dashboard itself asks for. A longer wait could use up `shutdown_seconds` without an attempt."""
+MAX_SHUTDOWN_RETRY_AFTER_SECONDS = 3
+"""Docker kills a container ten seconds after asking it to stop, and the spool may go with it."""
 
 
 class Backoff:

@@ -90,7 +90,8 @@ class Uploader:
             if error.status == HTTPStatus.INTERNAL_SERVER_ERROR and self.failure_count < ATTEMPTS:
                 return False
             self._suspect(batch[0]).is_refused = True
-            if not error.retry_after and batch[0].pop("decoded", None):  # It may be what makes the record too large.
+            may_be_too_large = _blames_content(error) or _is_large(batch[0])
+            if may_be_too_large and not error.retry_after and batch[0].pop("decoded", None):
                 return False
             self.refuse(batch[0], str(error))
             if error.retry_after:
@@ -106,8 +107,7 @@ class Uploader:
     def _is_caused_by(self, batch: list[Record], error: RequestFailed) -> bool:
         """Return True if the content is to blame for an error. If that is unclear, narrow down the next attempt."""
         record, suspect = batch[0], self.suspects.get(batch[0]["record_id"])
-        blames_content = 400 <= (error.status or 0) <= 500 and error.status != HTTPStatus.REQUEST_TIMEOUT
-        is_refusal = blames_content or (suspect is not None and suspect.is_refused)
+        is_refusal = _blames_content(error) or (suspect is not None and suspect.is_refused)
         self.failure_count += 1
         if not is_refusal and self.failure_count < ATTEMPTS:
             return False
@@ -120,7 +120,7 @@ class Uploader:
         if len(batch) > 1:
             self.limit = len(batch) // SHRINK_FACTOR or 1
             return False
-        if isinstance(error, ConnectionLost) and len(json.dumps(record)) > BATCH_BYTES:
+        if isinstance(error, ConnectionLost) and _is_large(record):
             return True  # A proxy may refuse a large body by closing the connection.
         if self._suspect(record).stored_count < self.stored_counts[str(record.get("kind"))]:
             return True
@@ -140,3 +140,11 @@ class Uploader:
         if len(self.suspects) >= MAX_SUSPECTS:
             self.suspects, self.skipped = {}, {}
         return self.suspects.setdefault(record["record_id"], Suspect(self.stored_counts[str(record.get("kind"))]))
+
+
+def _blames_content(error: RequestFailed) -> bool:
+    return 400 <= (error.status or 0) <= 500 and error.status != HTTPStatus.REQUEST_TIMEOUT
+
+
+def _is_large(record: Record) -> bool:
+    return len(json.dumps(record)) > BATCH_BYTES

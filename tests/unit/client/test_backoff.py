@@ -23,8 +23,8 @@ def test_waits_are_random_and_double_up_to_a_limit():
     assert len(waits) > 5
 
 
-@pytest.mark.parametrize(("retry_after", "seconds"), [(0, 0), (RETRY_AFTER_SECONDS, RETRY_AFTER_SECONDS), (60, 10)])
-def test_shutdown_honours_the_dashboards_retry_after_but_leaves_time_to_try_again(retry_after, seconds):
+@pytest.mark.parametrize(("retry_after", "seconds"), [(0, 0), (1, 1), (RETRY_AFTER_SECONDS, 3), (60, 3)])
+def test_shutdown_honours_a_short_retry_after_but_leaves_time_to_try_again(retry_after, seconds):
     backoff = Backoff()
     backoff.add_failure(retry_after)
     assert backoff.seconds_left >= retry_after

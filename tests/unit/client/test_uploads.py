@@ -1,0 +1,26 @@
+"""What a worker gives up to get a record through."""
+
+from contextlib import suppress
+
+import pytest
+
+from deadletters.client.sending.api import RequestFailed
+from deadletters.client.sending.uploads import Uploader
+
+
+@pytest.mark.parametrize("status", [502, 504, None])
+def test_overload_does_not_cost_a_small_record_its_decoded_arguments(status):
+    unlucky = {"record_id": "1", "kind": "failure", "id": "1", "decoded": ["argument"]}
+    waiting, refused = [unlucky, {"record_id": "2", "kind": "failure", "id": "2"}], []
+
+    def post(batch):
+        if unlucky in batch:
+            raise RequestFailed("The dashboard is slow.", status)
+        waiting[:] = [record for record in waiting if record not in batch]
+
+    uploader = Uploader(post, lambda record, _reason: refused.append(dict(record)))
+    for _attempt in range(10):
+        with suppress(RequestFailed):
+            uploader.send(lambda: [waiting[:]], seconds=600)
+
+    assert refused[0]["decoded"] == ["argument"]
