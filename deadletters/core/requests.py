@@ -1,9 +1,10 @@
 """Find a request's client, and check that its body arrived whole and can be parsed."""
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from http import HTTPStatus
 from ipaddress import ip_address
+from typing import Any
 from urllib.parse import parse_qsl
 
 from django.core.exceptions import RequestDataTooBig
@@ -19,7 +20,9 @@ FORM_TYPES = (URLENCODED, MULTIPART)
 WAS_QUEUED = "deadletters.was_queued"
 """A key in `request.META`: the stand-alone web server has read the body, and limits the threads of its sender."""
 WAS_REFUSED = "deadletters.was_refused"
-"""A key in `request.META`: the stand-alone web server had no room for an earlier request with the same credentials."""
+"""A key in `request.META`: the stand-alone web server could not serve earlier requests with the same credentials."""
+IS_AUTHENTICATED = "deadletters.is_authenticated"
+"""A key in `request.META` that tells the stand-alone web server whether the request's credentials were valid."""
 
 _ADDRESS_WITH_PORT = re.compile(r"\[(.+)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 
@@ -30,10 +33,15 @@ def get_client_address(request: HttpRequest) -> str | None:
     Each of the PROXY_COUNT trusted proxies appends its peer to X-Forwarded-For, so the client controls only the entries
     before theirs. If the expected entry is missing or malformed, the result is the address of the connection's peer.
     """
+    return read_client_address(request.META)
+
+
+def read_client_address(environ: Mapping[str, Any]) -> str | None:
+    """Like `get_client_address`, for a request that has not reached Django yet."""
     count = conf().proxy_count
-    forwarded = request.META.get("HTTP_X_FORWARDED_FOR", "").split(",")
+    forwarded = environ.get("HTTP_X_FORWARDED_FOR", "").split(",")
     address = _parse_address(forwarded[-count]) if 0 < count <= len(forwarded) else None
-    return address or _parse_address(request.META.get("REMOTE_ADDR") or "")
+    return address or _parse_address(environ.get("REMOTE_ADDR") or "")
 
 
 def _parse_address(text: str) -> str | None:

@@ -23,7 +23,7 @@ from django.utils.translation import gettext as _
 
 from deadletters.api.responses import RETRY_AFTER_SECONDS, error_response, retry_response
 from deadletters.connectors.remote.batches import can_wait
-from deadletters.core.requests import WAS_QUEUED, WAS_REFUSED
+from deadletters.core.requests import IS_AUTHENTICATED, WAS_QUEUED, WAS_REFUSED, read_client_address
 from deadletters.standalone.fair_queue import FairQueue, Overloaded
 
 T = TypeVar("T")
@@ -121,7 +121,7 @@ class Pool:
         threads: The most threads. Each keeps a database connection.
         max_body_bytes: A longer body is refused with status 413.
         needs_token: Whether status 200 proves that a token is valid. If so, all unverified senders together get one
-            sender's share of the threads and memory.
+            sender's share of the threads and memory. Otherwise those at each address get one.
         yields_to: A pool for whose requests an upload of failures waits, for up to `YIELD_SECONDS`.
     """
 
@@ -151,10 +151,8 @@ class Pool:
             status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
             await _send_error(send, error_response(status, "too_large", _("The request is too large.")))
             return
-        # Without the address, an anonymous flood would use up the sign-in page's share.
-        address = environ.get("HTTP_X_FORWARDED_FOR") or environ["REMOTE_ADDR"]
-        sender = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE") or address
-        body = _Body(self.memory, self._get_share(sender))
+        sender = environ.get("HTTP_AUTHORIZATION") or environ.get("HTTP_COOKIE", "")
+        body = _Body(self.memory, self._get_share(sender, environ))
         try:
             await body.read(receive, length)
             if body.file.closed:
@@ -166,6 +164,8 @@ class Pool:
                 if sender in self.refused_senders:
                     self.refused_senders.remove(sender)
                     environ[WAS_REFUSED] = True
+                elif self.needs_token and sender not in self.verified_senders:  # This process has just started.
+                    environ[WAS_REFUSED] = True
                 body.file.seek(0)
                 await self._respond(environ | {"wsgi.input": body.file, WAS_QUEUED: True}, sender, receive, send)
         except Overloaded:
@@ -173,13 +173,26 @@ class Pool:
         finally:
             body.discard()
 
-    def _get_share(self, sender: str) -> str:
+    def _get_share(self, sender: str, environ: WSGIEnvironment) -> str:
         """Return the key under which a sender's threads and memory are counted."""
-        return "unverified" if self.needs_token and sender not in self.verified_senders else sender
+        if sender in self.verified_senders:
+            return sender
+        # Without the address, an anonymous flood would use up the sign-in page's share.
+        return "unverified" if self.needs_token else f"unverified at {read_client_address(environ)}"
 
-    async def _refuse(self, sender: str, send: Send) -> None:
+    def _record_response(self, sender: str, status: int, environ: WSGIEnvironment) -> None:
+        is_valid = status == HTTPStatus.OK if self.needs_token else environ.get(IS_AUTHENTICATED)
+        if is_valid and sender not in self.verified_senders:
+            self.verified_senders.append(sender)
+        if status == HTTPStatus.SERVICE_UNAVAILABLE:  # Without a database connection, the view could not record it.
+            self._record_refusal(sender)
+
+    def _record_refusal(self, sender: str) -> None:
         if sender not in self.refused_senders:
             self.refused_senders.append(sender)
+
+    async def _refuse(self, sender: str, send: Send) -> None:
+        self._record_refusal(sender)
         status, message = HTTPStatus.TOO_MANY_REQUESTS, _("The server is busy. Send the request again.")
         await _send_error(send, retry_response(status, "busy", message, seconds=RETRY_AFTER_SECONDS))
 
@@ -190,9 +203,9 @@ class Pool:
         may_wait = can_wait(environ["wsgi.input"].getvalue()[:SMALL_BODY_BYTES])
         pages = self.yields_to.threads if may_wait and self.yields_to else None
         # A source's failures have their own queue, so that its heartbeats and running tasks do not wait behind them.
-        part = await self.threads.run(lambda: next(parts), (self._get_share(sender), may_wait), yields_to=pages)
-        if self.needs_token and start["status"] == HTTPStatus.OK and sender not in self.verified_senders:
-            self.verified_senders.append(sender)
+        queue = self._get_share(sender, environ), may_wait
+        part = await self.threads.run(lambda: next(parts), queue, yields_to=pages)
+        self._record_response(sender, start["status"], environ)
         await send(start)
         await send(part)
         if not part["more_body"]:

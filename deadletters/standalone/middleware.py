@@ -1,9 +1,11 @@
-"""A shorter way to the endpoints that workers call all the time."""
+"""Middleware that lets the stand-alone web server carry many workers and still serve operators."""
 
 from collections.abc import Callable
 
 from django.http import HttpRequest, HttpResponse
 from django.urls import resolve
+
+from deadletters.core.requests import IS_AUTHENTICATED
 
 PATHS = [f"/api/v1/worker/{name}/" for name in ("heartbeats", "claims", "records")]
 
@@ -20,4 +22,16 @@ class WorkerMiddleware:
         request.get_host()  # Checks ALLOWED_HOSTS, as CommonMiddleware would.
         response: HttpResponse = resolve(request.path_info).func(request)
         response["Content-Length"] = len(response.content)
+        return response
+
+
+class AuthenticatedSenderMiddleware:
+    """Tells the gateway which sessions and API tokens are valid. Only those get a queue of their own."""
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponse:
+        response = self.get_response(request)
+        request.META[IS_AUTHENTICATED] = request.user.is_authenticated  # The API sets the user in its views.
         return response

@@ -7,7 +7,7 @@ import threading
 import pytest
 from django.db import connection
 
-from deadletters.core.requests import WAS_REFUSED
+from deadletters.core.requests import IS_AUTHENTICATED, WAS_REFUSED
 from deadletters.standalone import fair_queue, gateway
 from tests.support.workers import eventually
 
@@ -67,6 +67,7 @@ def test_large_body_delays_only_other_large_bodies_of_its_sender(monkeypatch):
         yield environ["wsgi.input"].read()
 
     pool, large = create_pool(echo), 2 * PART
+    pool.verified_senders.append("other")
 
     async def post(body, **options):
         request = Request(pool, length=len(body), **options)
@@ -102,6 +103,7 @@ def test_herd_is_queued_within_bounds_and_delays_no_heartbeat_or_other_source(mo
         return []
 
     pool = create_pool(store, threads=5)
+    pool.verified_senders.extend(["noisy", "quiet"])
 
     async def post(token, body):
         request = Request(pool, length=len(body), headers=[(b"authorization", token)])
@@ -156,7 +158,8 @@ def test_paused_download_holds_no_thread_and_ends_with_its_connection():
     asyncio.run(check())
 
 
-def test_anonymous_clients_have_separate_shares(monkeypatch):
+def test_anonymous_clients_have_separate_shares(monkeypatch, settings):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "PROXY_COUNT": 1}
     monkeypatch.setattr(gateway, "MAX_BUFFERED_BYTES", len(PART))
     pool, body = create_pool(lambda _environ: []), 2 * PART
 
@@ -304,3 +307,55 @@ def test_stalled_download_is_aborted(monkeypatch):
         assert isinstance(stalled.task.exception(), TimeoutError)
 
     asyncio.run(check())
+
+
+@pytest.mark.parametrize("header", [b"cookie", b"authorization", b"x-forwarded-for"])
+def test_invented_credentials_do_not_crowd_out_an_operator_at_the_same_address(header):
+    unlocked = threading.Event()
+
+    def render(environ):
+        environ[IS_AUTHENTICATED] = environ.get("HTTP_COOKIE") == "operator"
+        if not environ[IS_AUTHENTICATED]:
+            unlocked.wait()
+        return []
+
+    pool, session = create_pool(render, threads=5), [(b"cookie", b"operator")]
+
+    async def check():
+        await Request(pool, headers=session).read()
+        flood = [Request(pool, headers=[(header, b"203.0.113.%d" % number)]) for number in range(10)]
+        assert await Request(pool, headers=session).read() == (200, b"")
+        unlocked.set()
+        await asyncio.gather(*(request.read() for request in flood))
+
+    try:
+        asyncio.run(asyncio.wait_for(check(), 20))
+    finally:
+        unlocked.set()
+
+
+def test_first_request_after_a_start_or_a_database_error_reports_that_workers_were_refused():
+    statuses, notices = ["200 OK", "200 OK", "503 Service Unavailable", "200 OK", "200 OK"], []
+
+    def application(environ, start_response):
+        notices.append(WAS_REFUSED in environ)
+        start_response(statuses.pop(0), [])
+        yield b""
+
+    pool = gateway.Pool(application, threads=1, max_body_bytes=0, needs_token=True)
+
+    async def check():
+        while statuses:
+            await Request(pool, headers=[(b"authorization", b"valid")]).read()
+
+    asyncio.run(check())
+    assert notices == [True, False, False, True, False]
+
+
+@pytest.mark.parametrize("is_signed_in", [False, True])
+def test_django_tells_the_gateway_whether_the_credentials_are_valid(client, admin_user, settings, is_signed_in):
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, "deadletters.standalone.middleware.AuthenticatedSenderMiddleware"]
+    if is_signed_in:
+        client.force_login(admin_user)
+
+    assert client.get("/letters/").wsgi_request.META[IS_AUTHENTICATED] == is_signed_in

@@ -13,6 +13,7 @@ from deadletters.alerts.services import check_rules
 from deadletters.client.sending import api, backoff, reporter
 from deadletters.connectors.celery import heartbeats, reachability, reception, running
 from deadletters.connectors.remote import batches, claims
+from deadletters.core.requests import WAS_REFUSED
 from deadletters.letters import services
 from deadletters.models import Alert, AlertKind, AlertRule, DeadLetter, Reception, RecoveryStatus, SourceWorker
 from deadletters.reports.metrics import DatabaseCollector
@@ -136,6 +137,16 @@ def test_outage_ends_no_task_claim_or_worker(dashboard, worker, admin_user, outa
     assert (list_lost(), letter.recovery_status) == (["billing"], RecoveryStatus.HELD)
     assert "billing" in list_alerts()
     assert not Reception.objects.behind().exists()
+
+
+def test_crash_loop_ends_no_task_of_a_worker_that_misses_each_start(dashboard, worker):
+    other = RemoteWorker()
+    other.client.defaults[WAS_REFUSED] = True  # As in a web process's first request.
+
+    dashboard.run(480, other.beat, interval=60)
+
+    assert list_lost() == []
+    assert SourceWorker.objects.live().filter(worker_id=worker.id).exists()
 
 
 @pytest.fixture
