@@ -11,11 +11,14 @@
 #   clean     Delete the virtual environments and caches, but not the data directory.
 #
 #   test-celery      Check the guarantees with real Celery workers, in every set-up. Pass pytest options in ARGS.
+#   test-kafka       Run the tests that need Java: a real Kafka broker, Spring, Kafka Connect and Kafka Streams.
 #   test-machines    Silence the database, a web server, a worker and the broker in turn, or one with ONLY=name.
 #   system-packages  As root on Debian, install the programs that some tests need, such as Chromium and RabbitMQ.
 #   rabbitmq4        Install RabbitMQ 4 from conda-forge with micromamba. Its tests are skipped without it.
+#   kafka            Fetch Kafka and Spring with Maven. It needs JDK 17 or later. Their tests are skipped without it.
 .DEFAULT_GOAL := run
 .PHONY: run install test test-all test-celery test-machines celery-oldest lint bench soak recovery clean system-packages rabbitmq4
+.PHONY: kafka test-kafka java
 
 # Without cached bytecode, each of the processes that the tests start would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
@@ -46,6 +49,9 @@ test-all: $(INSTALLED) celery-oldest
 test-celery: $(INSTALLED) celery-oldest
 	@$(PYTEST) tests/system/celery $(ARGS)
 
+test-kafka: kafka $(INSTALLED)
+	@$(PYTEST) -m "kafka and not exhaustive" $(ARGS)
+
 test-machines: $(INSTALLED)
 	@$(PY) -m tests.bench.machines $(ONLY) $(ARGS)
 
@@ -67,6 +73,22 @@ rabbitmq4: .venv-rabbitmq4/bin/rabbitmq-server
 	@command -v micromamba >/dev/null || { echo "Installing RabbitMQ 4 needs micromamba." >&2; exit 1; }
 	micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$(CURDIR)/.venv-rabbitmq4" \
 	  'rabbitmq-server=4.2' >/dev/null
+
+kafka: java .venv-kafka/apache/.installed .venv-kafka/spring/.installed
+
+java:
+	@for program in java javac mvn; do \
+	  command -v $$program >/dev/null || { \
+	    echo "$$program is missing. The Kafka tests need JDK 17 or later, and Maven." >&2; \
+	    echo "On Debian, install them with: sudo apt-get install default-jdk-headless maven" >&2; exit 1; }; \
+	done
+
+.venv-kafka/%/.installed: tests/kafka/%/pom.xml | java
+	@echo "Fetching the Java libraries into $(@D) (once) ..."
+	@rm -rf $(@D)
+	@mvn --batch-mode --quiet --strict-checksums --file $< -DincludeScope=runtime -DoutputDirectory="$(CURDIR)/$(@D)" \
+	  org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
+	@touch $@
 
 lint: $(INSTALLED)
 	$(PY) -m ruff format --check .

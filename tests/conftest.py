@@ -49,7 +49,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
-    """Leave only the first case of a sweep to `make test`."""
+    """Keep the tests that need Java out of `make test`, and all but the first case of a sweep."""
+    if "kafka_broker" in item.fixturenames:
+        item.add_marker(pytest.mark.kafka)
+    if item.get_closest_marker("kafka"):
+        item.add_marker(pytest.mark.slow)
     if item.get_closest_marker("sweep") and any(item.callspec.indices.values()):
         item.add_marker(pytest.mark.slow)
 

@@ -41,6 +41,9 @@ jobs:
       - name: Short gate
         if: github.event_name == 'push' || github.event_name == 'pull_request'
         run: .ci/run
+      - name: Install Java and Maven
+        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: apt-get install -y -qq --no-install-recommends default-jdk-headless maven
       - name: Full gate
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: .ci/run --full

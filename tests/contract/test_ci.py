@@ -4,6 +4,7 @@ import ast
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,20 @@ from tests.support.programs import require_program
 ROOT = Path(__file__).parents[2]
 FAKE_MAKE = """#!/bin/sh
 echo "$1 ${TEST_RANDOM:-0}" >>targets
+echo "$2" >arguments
 [ "$1" != "$FAILING_TARGET" ]
+"""
+SAMPLE_TESTS = """
+from pytest import mark, param
+
+@mark.parametrize("n", [1, param(2, marks=mark.slow), param(3, marks=[mark.slow, mark.essential])])
+class TestSample:
+    def test_python(self, n): ...
+
+    def test_java_by_fixture(self, n, kafka_broker): ...
+
+    @mark.kafka
+    def test_java_by_marker(self, n): ...
 """
 
 
@@ -53,6 +67,39 @@ def test_step_of_the_full_gate_runs_alone_with_random_examples(run_gate):
 
     assert result.returncode == 0
     assert targets == ["system-packages 1", "install 1", "test-celery 1"]
+
+
+def test_only_the_full_gate_has_the_kafka_step(run_gate):
+    usage = run_gate("--help")[0].stderr.splitlines()
+
+    assert [line.split()[1] for line in usage if "kafka" in line.split()] == ["--full"]
+    assert run_gate("--full", "kafka")[1][-1] == "test-kafka 1"
+
+
+def test_kafka_tests_fail_without_java_even_if_the_libraries_are_installed(tmp_path):
+    command = [shutil.which("make"), "test-kafka", "PYTEST=true", "INSTALLED="]
+
+    result = subprocess.run(command, cwd=ROOT, env={"PATH": str(tmp_path)}, capture_output=True, text=True, timeout=60)
+
+    assert result.returncode != 0
+    assert "JDK" in result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["fast", "essential", "slow", "celery"])
+def test_other_steps_select_no_test_that_needs_java(run_gate, tmp_path, step):
+    (tmp_path / "test_sample.py").write_text(SAMPLE_TESTS)
+    (tmp_path / "conftest.py").write_text("from tests.conftest import pytest_itemcollected")
+    run_gate(step)
+    make = ["make", "--silent", "test", "PYTEST=printf '%s\\n'", "INSTALLED="]
+    make += (tmp_path / "arguments").read_text().strip().splitlines()
+    options = subprocess.check_output(make, cwd=ROOT, text=True, timeout=60).splitlines()
+    command = [sys.executable, "-m", "pytest", "-c", "pyproject.toml", "--collect-only", "-q"]
+
+    selected = subprocess.check_output([*command, *options, tmp_path / "test_sample.py"], cwd=ROOT, text=True)
+
+    assert "::test_python" in selected
+    assert "::test_java" not in selected
 
 
 def test_unknown_step_runs_nothing(run_gate):

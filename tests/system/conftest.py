@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.support.kafka import Broker, run_broker
 from tests.support.workers import eventually
 from tests.system.worker import rabbitmq
 
@@ -32,6 +33,12 @@ def rabbitmq_url(rabbitmq3: rabbitmq.Node) -> str:
 @pytest.fixture(scope="session")
 def rabbitmq4_url(rabbitmq4: rabbitmq.Node) -> str:
     return rabbitmq4.url
+
+
+@pytest.fixture(scope="session")
+def kafka_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+    with run_broker(tmp_path_factory.mktemp("kafka")) as broker:
+        yield broker
 
 
 @pytest.fixture(scope="session")
