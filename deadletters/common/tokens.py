@@ -8,6 +8,7 @@ import re
 from uuid import UUID
 
 TOKEN_HEADER = "deadletters-token"  # noqa: S105 - a header name
+"""The header that carries a recovery token."""
 
 TOKEN_PATTERN = re.compile(r"dlr_([0-9a-f]{32})")
 """The prefix lets masking recognise a token in any text."""

@@ -1,19 +1,55 @@
-"""Connectors import dead letters from other systems and redeliver them. See `docs/reference/connectors.md`."""
+"""Connectors import dead letters from other systems and redeliver them. See `docs/reference/connectors.md`.
 
+The functions are imported lazily, because they need models, and a connector's module must import without them.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from deadletters.common.exceptions import NotReady, PublishUnconfirmed
+from deadletters.common.failures.failure import Failure, Subject
+from deadletters.common.failures.reasons import FailureReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
 from deadletters.common.redelivery import Redelivery
 from deadletters.common.tokens import TOKEN_HEADER
 from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, SourceKind
+from queues.core.outcomes import Terminal
+
+if TYPE_CHECKING:
+    from deadletters.connectors.importing.storage import store_messages
+    from deadletters.connectors.receipts import confirm_recovery
+    from deadletters.connectors.registry import get_connector
+
+_MODULE_BY_NAME = {
+    "confirm_recovery": "deadletters.connectors.receipts",
+    "get_connector": "deadletters.connectors.registry",
+    "store_messages": "deadletters.connectors.importing.storage",
+}
 
 __all__ = [
     "TOKEN_HEADER",
     "Batch",
     "Connector",
     "ConnectorError",
+    "Failure",
+    "FailureReason",
     "ImportedMessage",
     "LetterWarning",
+    "NotReady",
+    "PublishUnconfirmed",
     "Receipt",
     "Redelivery",
     "SourceKind",
+    "Subject",
+    "Terminal",
     "WarningCode",
+    "confirm_recovery",
+    "get_connector",
+    "store_messages",
 ]
+
+
+def __getattr__(name: str) -> Any:
+    if name not in _MODULE_BY_NAME:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(_MODULE_BY_NAME[name]), name)

@@ -72,7 +72,7 @@ class ImportedMessage:
         type: The message type or task name.
         destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, an operator
             must choose one, unless `unrecoverable_reason` says why the message can never be sent.
-        route: Set by a `BrokerConnector`, whose `destination` is not always the queue where the message failed.
+        route: Only for the built-in brokers, whose `destination` is not always the queue where the message failed.
         consumer_queue: The name by which a Celery worker knows `destination`, if that is different.
         identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
             destination and body reopens the letter. Never derive it from the content. Without it, every import creates
@@ -89,7 +89,7 @@ class ImportedMessage:
         properties: Any other values that redelivery needs. They are stored like headers.
         parameters: The names of a task's positional arguments, such as "user, password, *rest".
         failure: The error, with any subjects and detail.
-        reason: A `FailureReason`, or a `SourceReason` from `deadletters.common.failures.reasons`, which implies one.
+        reason: A `FailureReason`, which policies match. The built-in connectors narrow it with a `SourceReason`.
         failed_at: An aware datetime. Defaults to the time of the import.
         attempts: How many times the source tried the message, or 0 if that is unknown.
         build: The version of the application that failed, if known.
@@ -203,7 +203,7 @@ class Batch:
         successes: The identities of messages that succeeded without a token, for example because the broker delivered
             them twice. Their unrecovered letters get a warning that the work has been done, also if the failure is
             imported later.
-        endings: For workers only. See `importing/deaths.py`.
+        refusals: Only for the reports of Deadletters' own Celery workers, like `retries` and `endings`.
         is_inferred: Its deaths follow from the silence of a worker, which may still be running.
         cursor: A JSON value that is saved in the same transaction and passed to the next `Connector.fetch`.
         acknowledge: Removes the batch from the source. It is called only after the transaction has committed.
@@ -276,6 +276,7 @@ class Connector:
         imports_exclusively: Whether only one import runs at a time. Turn it off if each host has its own failures to
             import. Such a connector cannot use a cursor.
         supports_edits: Whether `redeliver` can send an edited body, or to another destination.
+        supports_dry_run: Whether `fetch` leaves the source unchanged as long as no batch is acknowledged.
         uses_default_exchange: Whether `redeliver` replaces the AMQP exchange of a message, but keeps its routing key.
         carries_tokens: Whether a redelivered message still has its token if it fails again. If not, its identity is
             enough to prove that the recovery has failed.
@@ -289,6 +290,7 @@ class Connector:
     polls: bool = True
     imports_exclusively: ClassVar[bool] = True
     supports_edits: ClassVar[bool] = True
+    supports_dry_run: ClassVar[bool] = False
     uses_default_exchange: ClassVar[bool] = False
     carries_tokens: ClassVar[bool] = True
     sends_receipts: bool = False
@@ -332,12 +334,22 @@ class Connector:
         An exception other than `NotReady` counts as a failed attempt. After three, the letter is reopened with it.
 
         Raises:
-            queues.core.exceptions.NotReady: The source is unavailable and certainly does not have the message.
-            queues.core.exceptions.PublishUnconfirmed: The message was sent, but no confirmation arrived. It is not
-                sent again: unless a receipt arrives, the letter is reopened with a warning.
-            queues.Terminal: Another attempt cannot succeed.
+            NotReady: The source is unavailable and certainly does not have the message.
+            PublishUnconfirmed: The message was sent, but no confirmation arrived. It is not sent again: unless a
+                receipt arrives, the letter is held with a warning.
+            Terminal: Another attempt cannot succeed.
         """
         raise NotImplementedError
+
+    def accepts_receipt(self, destination: str, properties: Mapping[str, Any], consumer_group: str) -> bool:  # noqa: ARG002
+        """Return whether a consumer's receipt confirms a letter. Override it if several consumers get each message.
+
+        Args:
+            destination: The letter's `Redelivery.destination`.
+            properties: The letter's `Redelivery.properties`.
+            consumer_group: The name that the consumer has passed to `confirm_recovery` or to the API, or "".
+        """
+        return True
 
     def close(self) -> None:
         """Close any idle connections. The connector can still be used afterwards."""

@@ -57,7 +57,9 @@ class Skipped:
 
 
 class Terminal(WrapperError):
-    """Raise this from a handler to dead-letter the message without further attempts.
+    """Raise this from a handler or a connector's `redeliver` if further attempts cannot succeed.
+
+    A handler's message is dead-lettered at once.
 
     Args:
         cause: An error message, or an exception whose class, subjects and details are stored with the dead letter.

@@ -8,6 +8,7 @@ import pytest
 from django.db import connection
 
 import queues
+from deadletters import connectors
 from deadletters.conf import Conf
 from deadletters.models import DeadLetter
 from queues.conf import QueueSettings
@@ -42,6 +43,13 @@ def test_every_public_name_is_documented() -> None:
     documented = re.findall(r"^::: queues\.(\w+)$", (REFERENCE / "api.md").read_text(), re.MULTILINE)
 
     assert sorted(documented) == sorted(queues.__all__)
+
+
+def test_every_public_name_for_connectors_is_documented_and_can_be_imported() -> None:
+    documented = re.findall(r"^::: (\S+)$", (REFERENCE / "connectors.md").read_text(), re.MULTILINE)
+
+    assert sorted(documented) == sorted(f"deadletters.connectors.{name}" for name in connectors.__all__)
+    assert all(getattr(connectors, name) for name in connectors.__all__)
 
 
 def test_lifecycle_reference_shows_the_current_tables() -> None:

@@ -26,7 +26,9 @@ class Source(Protocol):
 
     Attributes:
         config: The connector's entry in the CONNECTORS setting.
-        invalid_options: Overrides of its OPTIONS with which an import must fail, such as a missing queue.
+        invalid_options: Overrides of its OPTIONS with which an import must fail, such as a missing queue. Use "hunter2"
+            as a wrong password, which no error may show.
+        queue: The name of the work queue, which the refusal of a redelivery must contain.
     """
 
     config: dict[str, Any]
@@ -36,7 +38,7 @@ class Source(Protocol):
         """Make `count` messages with different ids fail in the system's own way, and return their bodies."""
 
     def count_unacknowledged(self) -> int:
-        """Return the number of failures that the system still expects to be imported."""
+        """Return the number of failures that the system still expects to be imported, or 0 with a cursor."""
 
     def take_redelivered(self) -> list[bytes]:
         """Remove the messages from the work queue, as a successful consumer would, and return their bodies."""
@@ -48,7 +50,7 @@ class Source(Protocol):
         """Make the system refuse redeliveries, if it can."""
 
     def add_failed_task(self, argument: Any, **options: Any) -> None:
-        """Send a Celery task and make it fail, if the system can be Celery's broker."""
+        """Send a Celery task and make it fail, if the system can be Celery's broker. Otherwise leave it out."""
 
 
 def _send_task(connection: Connection, queue: Queue, argument: Any, **options: Any) -> None:
@@ -328,3 +330,48 @@ class CelerySource:
 
     def close(self) -> None:
         self.connection.release()
+
+
+class FolderSource:
+    """The folders of the example connector in `docs/reference/connectors.md`. This class takes the consumer's part."""
+
+    queue = "inbox"
+
+    def __init__(self, directory: Path) -> None:
+        self.inbox, self.failed = directory / self.queue, directory / "failed"
+        self.inbox.mkdir()
+        self.failed.mkdir()
+        self.config = {"BACKEND": "tests.support.folder_connector.FolderConnector", "OPTIONS": {"path": str(directory)}}
+        self.invalid_options = [{"path": str(directory / "missing")}]
+
+    def add_failures(self, count: int) -> list[bytes]:
+        bodies = [b"\xff\n%d" % n if n % 2 else b'{"z": %d,  "a": 1.50}' % n for n in range(count)]
+        for body in bodies:
+            self.fail({"id": str(uuid4()), "type": "shop.ChargeCard"}, body)
+        return bodies
+
+    def fail(self, headers: Mapping[str, Any], body: bytes) -> None:
+        first_line = json.dumps({**headers, "error": "ValueError: no such order"}).encode()
+        (self.failed / f"{uuid4()}.message").write_bytes(first_line + b"\n" + body)
+
+    def fail_redelivered(self) -> None:
+        for headers, body in self.consume():
+            self.fail(headers, body)
+
+    def remove_work_queue(self) -> None:
+        self.inbox.rmdir()
+
+    def count_unacknowledged(self) -> int:
+        return len(list(self.failed.iterdir()))
+
+    def take_redelivered(self) -> list[bytes]:
+        return [body for _, body in self.consume()]
+
+    def consume(self) -> list[tuple[dict[str, Any], bytes]]:
+        """Remove the messages of the inbox, and return their headers and bodies."""
+        messages = []
+        for file in self.inbox.glob("*.message"):
+            first_line, _, body = file.read_bytes().partition(b"\n")
+            messages.append((json.loads(first_line), body))
+            file.unlink()
+        return messages

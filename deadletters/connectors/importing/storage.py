@@ -64,6 +64,8 @@ def store_messages(connector: Connector, messages: Sequence[ImportedMessage]) ->
     """Create or reopen the letters of imported messages, and return one result for each message, in order.
 
     Any content can be stored: an unreadable body is kept as bytes, and overlong error text is truncated.
+    A result has the `dead_letter_id`, and the `outcome` "created", "reopened" or "duplicate".
+
     Locks: those of `lock_imports`, then letters in id order, then the connector's state.
     """
     if not messages:

@@ -3,7 +3,7 @@
 import pytest
 
 from deadletters.common.failures.reasons import SOURCE_REASONS
-from deadletters.connectors.storage import store_messages
+from deadletters.connectors import store_messages
 from deadletters.core.labels import get_reason_title
 from deadletters.groups.rollup import roll_up
 from deadletters.models import DeadLetter, FailureGroup
