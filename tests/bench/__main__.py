@@ -45,6 +45,8 @@ ON_REQUEST = {
     "django_tasks": "tests.bench.django_tasks.django_tasks",
     "fleet_pages": "tests.bench.fleet_pages.fleet_pages",
     "growth": "tests.bench.growth.growth",
+    "kafka_import": "tests.bench.imports.kafka_import",
+    "kafka_outbox": "tests.bench.outbox.kafka_outbox",
     "large_letters": "tests.bench.large_letters.large_letters",
     "mail_outage": "tests.bench.mail_outage.mail_outage",
     "masking": "tests.bench.masking.masking",

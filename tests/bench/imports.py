@@ -1,114 +1,163 @@
-"""Importing a RabbitMQ dead-letter queue, against a bare loop that consumes it and inserts the same rows.
+"""Importing a broker's dead letters, against a bare loop that consumes them and inserts the same rows.
 
-Each message has a 1 KB JSON body, an id and an `x-death` header. Both importers run in a process of their own, commit
-batches of the same size and acknowledge after the commit. The bare loop neither deduplicates nor validates, and uses a
-fixed error and fingerprint. Triggers write the count and search rows for both.
+Each message has a 1 KB JSON body. Both importers run in a process of their own, and commit batches of the same size.
+The bare loop neither deduplicates nor validates, and uses a fixed fingerprint. Triggers write the count and search rows
+for both.
 """
 
 import json
 import os
-import resource
+import struct
 import subprocess
 import sys
 from collections.abc import Callable
-from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 
-import django
+import confluent_kafka
 from amqp import Message
-from django.db import connection, transaction
 from kombu import Connection
 from uuid_utils.compat import uuid7
 
-from tests.bench.harness import Bench, Sample, execute, timed
+from tests.bench.brokers import PARTITIONS, run_kafka, run_rabbitmq
+from tests.bench.harness import Bench, Sample, execute
+from tests.bench.importers import consume_kafka, consume_rabbitmq, import_kafka, import_rabbitmq
 from tests.support.workers import eventually
-from tests.system.worker import rabbitmq
 
 QUEUE = "orders.dlq"
 MAX_MEMORY_MB = 200
 
-_INSERT_SQL = """
-WITH letters AS (
-    INSERT INTO wh_dead_letters (
-           dead_letter_id, source_table, source_id, message_type, destination, envelope, metadata, envelope_raw,
-           envelope_bytes, origin, failure_reason, error_text, error_line, cause, attempts_when_dlq, generation,
-           error_fingerprint, error_fingerprint_version)
-    SELECT m.id, 'bare', gen_random_uuid(), 'shop.ChargeCard', 'orders',
-           jsonb_build_object('event_data', convert_from(m.body, 'UTF8')::jsonb), m.metadata, m.body, length(m.body),
-           '{"label": "RabbitMQ"}', 17, 'Rejected', 'Rejected', 'imported', 1, '', '0123456789abcdef', 4
-      FROM ROWS FROM (jsonb_to_recordset(%s) AS (id uuid, metadata jsonb), unnest(%s::bytea[])) AS m(id, metadata, body)
-    RETURNING dead_letter_id
+_LISTENER = "Listener method 'void shop.OrderListener.onOrder(ConsumerRecord)' threw exception"
+_WRAPPER = "org.springframework.kafka.listener.ListenerExecutionFailedException"
+_CONTAINER = "org.springframework.kafka.listener.KafkaMessageListenerContainer$ListenerConsumer"
+_ADAPTER = "org.springframework.kafka.listener.adapter.MessagingMessageListenerAdapter"
+_CONTAINER_METHODS = (
+    *("decorateException", "doInvokeOnMessage", "invokeOnMessage", "doInvokeRecordListener", "doInvokeWithRecords"),
+    *("invokeRecordListener", "invokeListener", "invokeIfHaveRecords", "pollAndInvoke", "run"),
 )
-INSERT INTO deadletters_occurrences (dead_letter_id, number, generation, cause, failure_reason, error_text, attempts)
-SELECT dead_letter_id, 1, '', 'imported', 17, 'Rejected', 1 FROM letters
-"""
+_CAUSES = [
+    ("java.lang.IllegalStateException", "Order {} has no tax rate", "shop.Taxes.findRate(Taxes.java:58)"),
+    ("java.net.SocketTimeoutException", "Charging order {} timed out", "shop.Gateway.post(Gateway.java:112)"),
+]
 
 
 def rabbitmq_import(bench: Bench) -> None:
+    """Each message has an id and an `x-death` header. Both importers acknowledge after the commit."""
     count = bench.size(100_000)
-    directory = Path(os.environ["BENCH_DIR"], "rabbitmq")
-    directory.mkdir()
-    with closing(rabbitmq.Node(directory, rabbitmq.find_start_script(3))) as node:
-        node.start()
-        cases = {name: partial(measure, name, node.url, count) for name in IMPORTERS}
-        rates = bench.measure("messages/s", cases)
+
+    def measure_queue(importer: Callable[..., None]) -> Sample:
+        fill_queue(node.url, count)
+        return measure(importer, node.url, QUEUE, count)
+
+    with run_rabbitmq() as node:
+        importers = {"connector": import_rabbitmq, "bare loop": consume_rabbitmq}
+        rates = bench.measure("messages/s", {name: partial(measure_queue, each) for name, each in importers.items()})
     bench.check("connector / bare loop", rates["connector"] / rates["bare loop"], at_least=0.5)
 
 
-def measure(name: str, url: str, count: int) -> Sample:
+def kafka_import(bench: Bench) -> None:
+    """Each record has a key, and Spring's headers with a trace that names its order. Both importers save offsets."""
+    count, small_count = bench.size(100_000), bench.size(20_000)
+    peaks: dict[int, float] = {}
+
+    def measure_connector(topic: str, size: int) -> Sample:
+        sample = measure(import_kafka, broker.servers, topic, size)
+        peaks[size] = max(peaks.get(size, 0), sample.memory_mb or 0)
+        assert execute("SELECT count(DISTINCT error_fingerprint) FROM wh_dead_letters") == [(len(_CAUSES),)]
+        return sample
+
+    with run_kafka() as broker:
+        for topic, size in (("orders-dlt", count), ("fifth-dlt", small_count)):
+            broker.create_topic(topic, PARTITIONS)
+            fill_topic(broker.servers, topic, size)
+        cases = {
+            "connector": partial(measure_connector, "orders-dlt", count),
+            "bare loop": partial(measure, consume_kafka, broker.servers, "orders-dlt", count),
+            "connector, a fifth of the records": partial(measure_connector, "fifth-dlt", small_count),
+        }
+        rates = bench.measure("records/s", cases)
+    bench.check("connector / bare loop", rates["connector"] / rates["bare loop"], at_least=0.5)
+    bench.check("memory, all records / a fifth", peaks[count] / peaks[small_count], at_most=1.1)
+
+
+def measure(importer: Callable[..., None], address: str, queue: str, count: int) -> Sample:
+    """Import a queue or topic into empty tables, in a new process."""
     execute("TRUNCATE wh_dead_letters, deadletters_occurrences, deadletters_search_entries CASCADE")
+    execute("DELETE FROM deadletters_connector_states")
+    command = [sys.executable, "-m", importer.__module__, importer.__name__, address, queue, str(count)]
+    seconds, memory_mb = json.loads(subprocess.check_output(command, timeout=3600).splitlines()[-1])
+    assert execute("SELECT count(*) FROM wh_dead_letters") == [(count,)]
+    if importer in (import_rabbitmq, import_kafka) and memory_mb > MAX_MEMORY_MB:
+        print(f"  MISSED: the importer used more than {MAX_MEMORY_MB} MB")
+    return Sample(count / seconds, memory_mb)
+
+
+def build_body(number: int) -> bytes:
+    return json.dumps({"order_id": number, "note": os.urandom(490).hex()}).encode()
+
+
+def fill_queue(url: str, count: int) -> None:
     death = {"queue": "orders", "reason": "rejected", "count": 1, "time": datetime.now(UTC), "exchange": "shop"}
     properties = {"type": "shop.ChargeCard", "delivery_mode": 2, "application_headers": {"x-death": [death]}}
     with Connection(url) as broker:
         channel = broker.channel()
         channel.queue_declare(QUEUE, durable=True, auto_delete=False)
         for number in range(count):
-            body = json.dumps({"order_id": number, "note": os.urandom(490).hex()}).encode()
-            channel.basic_publish(Message(body, message_id=str(uuid7()), **properties), routing_key=QUEUE)
+            channel.basic_publish(Message(build_body(number), message_id=str(uuid7()), **properties), routing_key=QUEUE)
         eventually(lambda: channel.queue_declare(QUEUE, passive=True).message_count == count, "the queue is full")
 
-    output = subprocess.check_output([sys.executable, "-m", __name__, name, url, str(count)], timeout=3600)
-    seconds, memory_mb = json.loads(output.splitlines()[-1])
-    assert execute("SELECT count(*) FROM wh_dead_letters") == [(count,)]
-    if name == "connector" and memory_mb > MAX_MEMORY_MB:
-        print(f"  MISSED: the importer used more than {MAX_MEMORY_MB} MB")
-    return Sample(count / seconds, memory_mb)
+
+def build_spring_headers(number: int) -> dict[str, bytes | str]:
+    """Return the headers of Spring's dead-letter recoverer. The stack trace has about 4 KB."""
+    class_name, message, frame = _CAUSES[number % len(_CAUSES)]
+    message = message.format(number)
+    container = [f"{_CONTAINER}.{name}(KafkaMessageListenerContainer.java:2874)" for name in _CONTAINER_METHODS]
+    adapter = [f"{_ADAPTER}.{name}(MessagingMessageListenerAdapter.java:478)" for name in ("invokeHandler", "invoke")]
+    outer_frames = [
+        *container,
+        "java.base/java.util.concurrent.CompletableFuture$AsyncRun.run(CompletableFuture.java:1804)",
+        "java.base/java.lang.Thread.run(Thread.java:1583)",
+    ]
+    inner_frames = [
+        frame,
+        "shop.Billing.charge(Billing.java:41)",
+        "shop.OrderListener.onOrder(OrderListener.java:23)",
+        "java.base/jdk.internal.reflect.DirectMethodHandleAccessor.invoke(DirectMethodHandleAccessor.java:103)",
+        "java.base/java.lang.reflect.Method.invoke(Method.java:580)",
+        "org.springframework.messaging.handler.invocation.InvocableHandlerMethod.invoke(InvocableHandlerMethod.java:119)",
+        "org.springframework.kafka.listener.adapter.HandlerAdapter.invoke(HandlerAdapter.java:78)",
+        *adapter,
+        container[1],
+    ]
+    trace = [
+        f"{_WRAPPER}: {_LISTENER}",
+        *(f"\tat {each}" for each in outer_frames),
+        "\tSuppressed: org.springframework.kafka.listener.ListenerExecutionFailedException: Restored Stack Trace",
+        *(f"\t\tat {each}" for each in adapter),
+        f"Caused by: {class_name}: {message}",
+        *(f"\tat {each}" for each in inner_frames),
+        "\t... 10 more\n",
+    ]
+    return {
+        "traceparent": f"00-{os.urandom(16).hex()}-{os.urandom(8).hex()}-01",
+        "__TypeId__": "shop.ChargeCard",
+        "kafka_dlt-exception-fqcn": _WRAPPER,
+        "kafka_dlt-exception-cause-fqcn": class_name,
+        "kafka_dlt-exception-message": f"{_LISTENER}; {message}",
+        "kafka_dlt-exception-stacktrace": "\n".join(trace),
+        "kafka_dlt-original-topic": "orders",
+        "kafka_dlt-original-partition": struct.pack(">i", number % PARTITIONS),
+        "kafka_dlt-original-offset": struct.pack(">q", number),
+        "kafka_dlt-original-timestamp": struct.pack(">q", int(datetime.now(UTC).timestamp() * 1000)),
+        "kafka_dlt-original-timestamp-type": "CreateTime",
+        "kafka_dlt-original-consumer-group": "billing",
+    }
 
 
-def import_with_connector(url: str, count: int) -> None:
-    from deadletters.connectors.importing.importer import run_import
-    from deadletters.connectors.rabbitmq.connector import RabbitMQConnector
-
-    run_import(RabbitMQConnector("rabbitmq", url=url, queues=[QUEUE]))
-
-
-def import_with_bare_loop(url: str, count: int) -> None:
-    from deadletters.connectors.rabbitmq.connector import BATCH_SIZE
-
-    with Connection(url) as broker:
-        channel, batch = broker.channel(), []
-        channel.basic_qos(0, 2 * BATCH_SIZE, False)
-        channel.basic_consume(QUEUE, callback=batch.append)
-        while count:
-            while len(batch) < min(BATCH_SIZE, count):
-                broker.drain_events(timeout=60)
-            rows = json.dumps([{"id": uuid7(), "metadata": message.properties} for message in batch], default=str)
-            with transaction.atomic(), connection.cursor() as cursor:
-                cursor.execute(_INSERT_SQL, [rows, [message.body for message in batch]])
-            channel.basic_ack(batch[-1].delivery_tag, multiple=True)
-            count -= len(batch)
-            batch.clear()
-
-
-IMPORTERS: dict[str, Callable[[str, int], None]] = {
-    "connector": import_with_connector,
-    "bare loop": import_with_bare_loop,
-}
-
-if __name__ == "__main__":
-    django.setup()
-    elapsed = timed(lambda: IMPORTERS[sys.argv[1]](sys.argv[2], int(sys.argv[3])))
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss  # In bytes on macOS, and kilobytes elsewhere.
-    print(json.dumps([elapsed, peak / (2**20 if sys.platform == "darwin" else 2**10)]))
+def fill_topic(servers: str, topic: str, count: int) -> None:
+    producer = confluent_kafka.Producer({"bootstrap.servers": servers})
+    for number in range(count):
+        producer.produce(topic, build_body(number), f"order-{number}", headers=build_spring_headers(number))
+        if number % 5_000 == 0:
+            producer.flush(60)
+    assert producer.flush(60) == 0
