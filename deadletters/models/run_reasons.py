@@ -99,7 +99,7 @@ class ItemReason(models.TextChoices):
     PATCH_TOO_LARGE = "patch_too_large", _("the payload is too large or too deeply nested to patch")
     IMMUTABLE_EVENT = "immutable_event", _("stored events cannot be edited")
     READ_ONLY_SOURCE = "read_only_source", _("its source can only recover the original message")
-    NOT_TASK_ARGUMENTS = "not_task_arguments", _("only the JSON arguments of a Celery task can be edited")
+    NOT_TASK_ARGUMENTS = "not_task_arguments", _("only the JSON arguments of a task can be edited")
     TOO_MANY_VERSIONS = "too_many_versions", _("the payload has reached the maximum number of versions")
 
 

@@ -46,13 +46,9 @@ from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, Imported
 from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.celery.broker_tasks import get_task_id, identify_task
+from deadletters.connectors.frameworks import dramatiq, get_message_type, nservicebus
 from deadletters.connectors.rabbitmq import wire
-from deadletters.connectors.rabbitmq.headers import (
-    Diagnosis,
-    diagnose,
-    get_message_type,
-    has_retry_loop,
-)
+from deadletters.connectors.rabbitmq.headers import Diagnosis, diagnose, has_retry_loop
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
 from queues.core.outcomes import Terminal
@@ -84,7 +80,7 @@ UNPAIRED_TASK_WARNING = LetterWarning(
     "also has a letter from the Celery connector. Recover only that letter.",
 )
 
-_ID_HEADERS = ("ce-id", "NServiceBus.MessageId")
+_ID_HEADERS = ("ce-id", nservicebus.ID_HEADER)
 _RETRY_HEADER = re.compile("retry|retries|attempt", re.IGNORECASE)
 
 
@@ -403,7 +399,7 @@ class RabbitMQConnector(BrokerConnector):
 
     def _convert(self, session: _Session, delivery: _Delivery, *, may_be_stored: bool) -> ImportedMessage:
         queue, headers, properties = delivery.queue, delivery.headers, dict(delivery.properties)
-        diagnosis = diagnose(headers, queue, session.count_consumers, self.queues)
+        diagnosis = diagnose(headers, queue, session.count_consumers, self.queues, delivery.body)
         route = self.apply_rules(_build_route(diagnosis, headers, properties, [delivery.routing_key]), queue, headers)
         destination, reason = route.destination or "", ""
         if wire.UNREADABLE_HEADER in headers:
@@ -419,15 +415,20 @@ class RabbitMQConnector(BrokerConnector):
             message_id = message_id or task_id
             if not identify_task(headers, delivery.body, properties.get("content_type")):
                 warnings.append(UNPAIRED_TASK_WARNING)
+        # An exchange can route copies of one message to several queues, and each copy can fail.
+        identity = f"{destination or queue}/{message_id}" if message_id else None
+        body, token = delivery.body, get_own_token(headers, task_id or headers.get("id"))
+        if not task_id and (actor_message := dramatiq.parse_message(body)):
+            body, token = actor_message.without_attempts(), actor_message.token or token
+            identity = actor_message.id or identity
         return ImportedMessage(
-            body=delivery.body,
+            body=body,
             type=route.type or destination or queue,
             destination=destination or None,
             route=route,
             unrecoverable_reason=reason,
-            # An exchange can route copies of one message to several queues, and each copy can fail.
-            identity=f"{destination or queue}/{message_id}" if message_id else None,
-            token=get_own_token(headers, task_id or headers.get("id")),
+            identity=identity,
+            token=token,
             variant="" if task_id else _describe_variant(delivery, diagnosis),  # A task must match its worker's report.
             failure_id=f"{diagnosis.failed_at} {diagnosis.attempts}" if diagnosis.failed_at else None,
             is_first_fetch=not (delivery.is_repeat if diagnosis.failed_at else may_be_stored),
@@ -465,7 +466,10 @@ class RabbitMQConnector(BrokerConnector):
         if message.is_edited:
             properties |= {"message_id": str(message.id), "user_id": None}
             headers |= {name: str(message.id) for name in _ID_HEADERS if name in headers}
-        self._publish(message.body, headers, properties, message.destination, keys, requires_keys=is_planned)
+        body = message.body
+        if not task_id and (actor_message := dramatiq.parse_message(body)):
+            body = actor_message.restart(message.token, message.destination if message.is_rerouted else "")
+        self._publish(body, headers, properties, message.destination, keys, requires_keys=is_planned)
 
     def _publish(
         self,
@@ -569,7 +573,7 @@ def _build_route(
         failed_in="" if diagnosis.is_guess else diagnosis.queue,
         guess=diagnosis.queue if diagnosis.is_guess else "",
         doubt=diagnosis.doubt,
-        type=get_message_type(headers) or str(properties.get("type", "")),
+        type=diagnosis.type or get_message_type(headers) or str(properties.get("type", "")),
         routing_key=next(iter(diagnosis.routing_keys or delivery_keys), ""),
     )
 

@@ -17,11 +17,13 @@ from deadletters.client.messaging.messages import ARGUMENT_HEADERS, get_own_toke
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
+from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector, Destinations
 from deadletters.connectors.celery.broker_tasks import close_envelope, get_task_id, open_envelope
-from deadletters.connectors.sqs.aws_errors import read_failure
+from deadletters.connectors.frameworks import Report, aws
+from deadletters.connectors.sqs import envelopes
 from deadletters.errors.fingerprints import CUSTOM_KEY
 from queues.conf import conf
 from queues.core.exceptions import NotReady, PublishUnconfirmed
@@ -138,8 +140,9 @@ class SQSConnector(BrokerConnector):
         ).get("Messages"):
             converted = []
             for message in messages:
-                route, doubts = self._find_route(message, queue, list_sources)
-                converted.append(_convert(message, queue, route, doubts, get_size_limit(route.destination)))
+                contents = envelopes.unpack(message["Body"].encode(), _read_attributes(message), message["Attributes"])
+                route, doubts = self._find_route(message, contents, queue, list_sources)
+                converted.append(_convert(message, contents, queue, route, doubts, get_size_limit(route.destination)))
             yield Batch(messages=converted, warnings=warnings, acknowledge=partial(self._delete, queue, messages))
             is_empty = False
         # An interrupted import or another consumer has these messages. The count lags behind our own deletions, so
@@ -156,18 +159,23 @@ class SQSConnector(BrokerConnector):
         headers: Mapping[str, Any],
         properties: Mapping[str, Any],
     ) -> Route:
-        was_guessed = legacy_warnings.was_source_guessed(warnings)
-        return _build_route(headers, properties, [destination] if was_guessed else [])._replace(doubt="")
+        sources = [destination] if legacy_warnings.was_source_guessed(warnings) else []
+        return _build_route(headers, _get_source_queue(properties), sources)._replace(doubt="")
 
     def _find_route(
-        self, message: Mapping[str, Any], queue: str, list_sources: Callable[[str], list[str]]
+        self,
+        message: Mapping[str, Any],
+        contents: envelopes.Contents,
+        queue: str,
+        list_sources: Callable[[str], list[str]],
     ) -> tuple[Route, list[LetterWarning]]:
         """Return the route of a message, and any warnings about it."""
-        reported = _get_source_queue(message["Attributes"])
+        reported = _get_source_queue(message["Attributes"]) or _find_framework_queue(contents.report, queue)
         sources = [reported] if reported else list_sources(queue)
         task = open_envelope(message["Body"])
-        headers = task[1] if task else _read_attributes(message)
-        route = self.apply_rules(_build_route(headers, message["Attributes"], sources), queue, headers)
+        headers = task[1] if task else contents.headers
+        route = _build_route(headers, reported, sources)
+        route = self.apply_rules(route._replace(type=contents.report.type or route.type), queue, headers)
         destination, warnings = route.destination, route.warnings
         if destination is None:
             return route, []
@@ -265,6 +273,13 @@ def _get_source_queue(system_attributes: Mapping[str, Any]) -> str:
     return str(system_attributes.get("DeadLetterQueueSourceArn", "")).rpartition(":")[2]
 
 
+def _find_framework_queue(report: Report, dead_letter_queue: str) -> str:
+    """Return the queue from which a framework has moved a message, or an empty string."""
+    name = dead_letter_queue.removesuffix(".fifo")
+    queue = report.find_queue(name)
+    return queue + dead_letter_queue.removeprefix(name) if queue and not report.queue else queue
+
+
 def _read_attributes(message: Mapping[str, Any]) -> dict[str, Any]:
     attributes = message.get("MessageAttributes", {})
     return {name: value.get("StringValue", value.get("BinaryValue")) for name, value in attributes.items()}
@@ -274,10 +289,8 @@ def _get_type(headers: Mapping[str, Any]) -> str:
     return next((headers[name] for name in ("ce-type", "type") if isinstance(headers.get(name), str)), "")
 
 
-def _build_route(headers: Mapping[str, Any], system_attributes: Mapping[str, Any], sources: Sequence[str]) -> Route:
-    route = Route(
-        failed_in=_get_source_queue(system_attributes), type=_get_type(headers) or str(headers.get("task", ""))
-    )
+def _build_route(headers: Mapping[str, Any], failed_in: str, sources: Sequence[str]) -> Route:
+    route = Route(failed_in=failed_in, type=_get_type(headers) or str(headers.get("task", "")))
     if route.failed_in or len(sources) != 1:
         return route
     # SNS or Lambda may have sent the message straight here. A failed import also raises the receive count.
@@ -285,12 +298,17 @@ def _build_route(headers: Mapping[str, Any], system_attributes: Mapping[str, Any
 
 
 def _convert(
-    message: Mapping[str, Any], queue: str, route: Route, warnings: list[LetterWarning], size_limit: int
+    message: Mapping[str, Any],
+    contents: envelopes.Contents,
+    queue: str,
+    route: Route,
+    warnings: list[LetterWarning],
+    size_limit: int,
 ) -> ImportedMessage:
     system, attributes = message["Attributes"], message.get("MessageAttributes", {})
-    headers, destination = _read_attributes(message), route.destination
+    headers, report, destination = contents.headers, contents.report, route.destination
     attempts = int(system.get("ApproximateReceiveCount", 1)) - 1
-    if failure := read_failure(headers, message["Body"]):
+    if failure := report.failure or aws.read_attributes(headers):
         reason = SourceReason.DEAD_LETTER_QUEUE
     else:
         reason = SourceReason.MAX_RECEIVES_EXCEEDED if attempts > 0 else SourceReason.DEAD_LETTER_QUEUE
@@ -298,18 +316,24 @@ def _convert(
             message=f"The message was moved to the dead-letter queue {queue}.",
             detail={CUSTOM_KEY: f"sqs {destination or queue}"},
         )
+    properties = {**system, "MessageAttributeTypes": {name: item["DataType"] for name, item in attributes.items()}}
+    if contents.wrapper:
+        properties[envelopes.WRAPPER] = contents.wrapper
     imported = ImportedMessage(
-        body=message["Body"].encode(),
-        type=_get_type(headers) or destination or queue,
-        destination=destination,
-        route=route,
-        identity=message["MessageId"],
+        body=contents.body,
+        type=report.type or _get_type(headers) or destination or queue,
+        destination=None if contents.unrecoverable_reason else destination,
+        route=None if contents.unrecoverable_reason else route,
+        unrecoverable_reason=contents.unrecoverable_reason,
+        identity=contents.identity or message["MessageId"],
+        failure_id=message["MessageId"] if contents.identity else "",
         token=headers.get(TOKEN_HEADER),
         headers=headers,
-        properties={**system, "MessageAttributeTypes": {name: item["DataType"] for name, item in attributes.items()}},
+        properties=properties,
         failure=failure,
         reason=reason,
-        attempts=attempts,
+        failed_at=report.failed_at,
+        attempts=max(attempts, report.attempts),
         stream=f"{destination}/{system.get('MessageGroupId')}" if queue.endswith(".fifo") else None,
         imported_from=queue,
         warnings=warnings,
@@ -328,13 +352,16 @@ def _convert(
             consumer_queue=str(routing.get("routing_key") or "") if isinstance(routing, dict) else "",
         )
 
+    if contents.has_own_token:
+        return imported
+    kept = remove_failure_headers(attributes)
     size = len(imported.body) + sum(
         len(part if isinstance(part, bytes) else part.encode())
-        for name, item in attributes.items()
+        for name, item in kept.items()
         if name != TOKEN_HEADER
         for part in (name, item["DataType"], headers[name])
     )
-    if len(headers.keys() - {TOKEN_HEADER}) >= MAX_ATTRIBUTES or size + TOKEN_BYTES > size_limit:
+    if len(kept.keys() - {TOKEN_HEADER}) >= MAX_ATTRIBUTES or size + TOKEN_BYTES > size_limit:
         return replace(imported, warnings=[*warnings, NO_ROOM_WARNING])
     return imported
 
@@ -347,8 +374,8 @@ def _build_request(message: Redelivery) -> dict[str, Any]:
         body = close_envelope(message.body, restart_task(message.headers) | added, message.properties)
         values = message.properties["MessageAttributes"]
     else:
-        body = message.body.decode()
-        values = {name: value for name, value in message.headers.items() if name != TOKEN_HEADER}
+        packed, values = envelopes.pack(message)
+        body = packed.decode()
         if len(values) < MAX_ATTRIBUTES:
             values[TOKEN_HEADER] = message.token
     types = message.properties.get("MessageAttributeTypes", {})

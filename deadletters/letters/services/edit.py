@@ -14,6 +14,7 @@ from deadletters.audit import log
 from deadletters.audit.log import Actor, authorize, authorize_letter
 from deadletters.client.messaging.messages import CELERY_FORMAT
 from deadletters.common import typed_json
+from deadletters.connectors.frameworks import aws, dramatiq
 from deadletters.connectors.registry import get_connectors
 from deadletters.core import permissions
 from deadletters.core.exceptions import StaleChange, error_message, field_error
@@ -197,7 +198,7 @@ def _check_editable(letter: DeadLetter) -> None:
 
 
 def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
-    """Raise `ValidationError` if an edit changes more of a Celery task than its arguments.
+    """Raise `ValidationError` if an edit changes more of a Celery task or Dramatiq message than its arguments.
 
     Check the masked texts first. Otherwise the result would confirm a correctly guessed secret.
     """
@@ -207,11 +208,17 @@ def check_task_edit(letter: DeadLetter, before: str, after: str) -> None:
     headers, properties = metadata["headers"], metadata["properties"]
     connector = get_connectors().get(letter.source_table)  # It may have been removed from the settings.
     is_for_celery = letter.is_celery_task or (connector is not None and connector.message_format == CELERY_FORMAT)
-    if not celery_tasks.is_allowed_edit(
-        before, after, headers=headers, content_type=properties.get("content_type"), is_for_celery=is_for_celery
-    ):
-        problem = _("is a Celery task, of which only JSON arguments can be edited")
-        raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
+    content_type = properties.get("content_type")
+    # A recovery of Lambda's record sends only the event in it, so the event must pass too.
+    for old, new in dict.fromkeys([(before, after), (aws.get_event(before), aws.get_event(after))]):
+        if not celery_tasks.is_allowed_edit(
+            old, new, headers=headers, content_type=content_type, is_for_celery=is_for_celery
+        ):
+            problem = _("is a Celery task, of which only JSON arguments can be edited")
+            raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
+        if not dramatiq.is_allowed_edit(old, new):
+            problem = _("is a Dramatiq message, of which only args and kwargs can be edited")
+            raise field_error("payload", problem, code=ItemReason.NOT_TASK_ARGUMENTS)
 
 
 def _load_masked(

@@ -8,7 +8,7 @@ from celery.exceptions import MaxRetriesExceededError, Reject, Retry
 from urllib3.exceptions import MaxRetryError
 
 from deadletters.common.failures.failure import attribution
-from deadletters.connectors.sqs.aws_errors import read_failure
+from deadletters.connectors.frameworks import aws, read_report
 from deadletters.errors.error_lines import mask_error_line, mask_other_error_lines
 from tests.support.error_texts import HANDLER_FRAME, format_error, format_exception, get_fingerprint, get_hash
 
@@ -125,11 +125,13 @@ RECORD = {"requestContext": {"condition": "RetriesExhausted"}, "responsePayload"
     ],
 )
 def test_aws_error_is_read(attributes, body, title, has_location):
-    fingerprint = get_fingerprint(read_failure(attributes, json.dumps(body)).text)
+    failure = aws.read_attributes(attributes) or read_report(attributes, json.dumps(body).encode()).failure
+
+    fingerprint = get_fingerprint(failure.text)
 
     assert (fingerprint.title, bool(fingerprint.location)) == (title, has_location)
 
 
 @pytest.mark.parametrize("body", ["requestContext", '["requestContext"]', '{"requestContext": {"stage": "a"}}'])
 def test_other_body_has_no_aws_error(body):
-    assert read_failure({"ErrorMessage": b"x"}, body) is None
+    assert read_report({}, body.encode()) is None

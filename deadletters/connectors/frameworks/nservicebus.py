@@ -1,0 +1,31 @@
+"""NServiceBus, whose endpoints share an error queue. On SQS, `sqs.envelopes` first unpacks its headers."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any
+
+from deadletters.connectors.frameworks.reports import Report, build_dotnet_failure, get_message_type, get_text
+
+ID_HEADER = "NServiceBus.MessageId"
+
+
+def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
+    if "NServiceBus.FailedQ" not in headers:
+        return None
+    failed_at = None
+    with suppress(ValueError):
+        text = get_text(headers, "NServiceBus.TimeOfFailure")
+        failed_at = datetime.strptime(text, "%Y-%m-%d %H:%M:%S:%f Z").replace(tzinfo=UTC)
+    failure = build_dotnet_failure(
+        exception_type=get_text(headers, "NServiceBus.ExceptionInfo.ExceptionType"),
+        message=get_text(headers, "NServiceBus.ExceptionInfo.Message"),
+        trace=get_text(headers, "NServiceBus.ExceptionInfo.StackTrace"),
+    )
+    return Report(
+        failure=failure,
+        type=get_message_type(headers),
+        failed_at=failed_at,
+        queue=get_text(headers, "NServiceBus.FailedQ"),
+        is_moved_by_name=True,
+    )

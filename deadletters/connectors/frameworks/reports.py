@@ -1,0 +1,80 @@
+"""The result of a framework's reader, and functions that read values of any type without raising."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from deadletters.common.failures.failure import Failure
+
+_TYPE_HEADERS = (
+    *("MT-Fault-MessageType", "NServiceBus.EnclosedMessageTypes", "__TypeId__"),
+    *("ce-type", "ce_type", "task", "type"),
+)
+_MAX_COUNT_DIGITS = 9
+
+
+@dataclass(frozen=True, kw_only=True)
+class Report:
+    """What a framework has recorded about a failed message. An empty value means unknown.
+
+    Attributes:
+        failed_at: An aware datetime.
+        queue: The queue where the message failed.
+        queue_suffixes: The endings that the framework adds to that queue's name to name its dead-letter queues.
+        is_moved_by_name: The framework itself moves a failed message to a fixed queue, without the broker's help.
+    """
+
+    failure: Failure | None = None
+    type: str = ""
+    failed_at: datetime | None = None
+    attempts: int = 0
+    queue: str = ""
+    queue_suffixes: tuple[str, ...] = ()
+    is_moved_by_name: bool = False
+
+    def find_queue(self, dead_letter_queue: str) -> str:
+        """Return the queue where the message failed, or an empty string."""
+        suffixes = filter(dead_letter_queue.endswith, self.queue_suffixes)
+        return self.queue or next(map(dead_letter_queue.removesuffix, suffixes), "")
+
+
+def get_message_type(headers: Mapping[str, Any]) -> str:
+    """Return the type that a framework recorded, without any .NET assembly name, or an empty string."""
+    names = (get_text(headers, name) for name in _TYPE_HEADERS)
+    return next(filter(None, names), "").partition(";")[0].partition(", ")[0]
+
+
+def get_text(fields: object, name: str) -> str:
+    value = fields.get(name) if isinstance(fields, Mapping) else None
+    if isinstance(value, bytes):
+        return value.decode(errors="replace")
+    return value if isinstance(value, str) else ""
+
+
+def get_count(fields: object, name: str) -> int | None:
+    """Return an integer, which is text on a broker whose headers have no types."""
+    value = fields.get(name) if isinstance(fields, Mapping) else None
+    if isinstance(value, int):
+        return value
+    text = get_text(fields, name)
+    return int(text) if text.isdecimal() and len(text) <= _MAX_COUNT_DIGITS else None
+
+
+def parse_time(value: object) -> datetime | None:
+    if isinstance(value, str):
+        with suppress(ValueError):
+            value = datetime.fromisoformat(value)
+    if not isinstance(value, datetime):
+        return None
+    return value if value.tzinfo else value.replace(tzinfo=UTC)
+
+
+def build_dotnet_failure(*, exception_type: str, message: str, trace: str) -> Failure | None:
+    if exception_type and trace.startswith(exception_type):  # The trace is the complete Exception.ToString().
+        return Failure.from_stored(trace, None)
+    summary = ": ".join(filter(None, [exception_type, message]))
+    if trace.startswith("at "):  # MassTransit trims the indentation by which frames are recognised.
+        trace = f"   {trace}"
+    return Failure(message=summary, trace=trace) if summary or trace else None

@@ -1,0 +1,35 @@
+"""Messages in the formats of Dramatiq and Lambda."""
+
+import json
+
+TRACEBACK = """Traceback (most recent call last):
+  File "/app/shop/actors.py", line 9, in charge
+    raise ValueError("no such card")
+ValueError: no such card
+"""
+DRAMATIQ = {
+    "queue_name": "default",
+    "actor_name": "charge",
+    "args": [7],
+    "kwargs": {"coupon": "a"},
+    "options": {"max_retries": 2, "retries": 2, "traceback": TRACEBACK, "requeue_timestamp": 2},
+    "message_id": "0b1f6a52-5c0e-4f0b-8a55-7d1c2e9b3a41",
+    "message_timestamp": 1,
+}
+EVENT = '{"z": 1.10,  "order_id": 12345678901234567890, "name": "é\\u00e9"}'
+"""Encoding it again would change its text."""
+
+
+def build_lambda_record(event: str | None = EVENT, via: str = "sqs") -> str:
+    """Return an on-failure record as it reaches a queue. Without an event, it describes a batch of a stream."""
+    fields = {
+        "version": "1.0",
+        "timestamp": "2020-01-02T03:04:05.000Z",
+        "requestContext": {"functionArn": "charge", "condition": "RetriesExhausted", "approximateInvokeCount": 3},
+        "responsePayload": {"errorType": "ValueError", "errorMessage": "no such card", "requestId": "r1"},
+        **({"requestPayload": "EVENT"} if event else {"KinesisBatchInfo": {"shardId": "1", "batchSize": 5}}),
+    }
+    record = json.dumps(fields).replace('"EVENT"', event or "")
+    if via == "sns":
+        return json.dumps({"Type": "Notification", "Message": record})
+    return f'{{"source": "lambda", "detail": {record}}}' if via == "eventbridge" else record

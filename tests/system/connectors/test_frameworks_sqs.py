@@ -1,0 +1,201 @@
+"""Samples of the messages that frameworks and Lambda write to SQS, against moto's server."""
+
+import json
+from base64 import b64decode, b64encode
+
+import pytest
+
+from deadletters.connectors import TOKEN_HEADER
+from deadletters.connectors.importing.storage import store_messages
+from deadletters.connectors.registry import get_connector
+from deadletters.connectors.sqs import envelopes
+from deadletters.letters.services import edit
+from deadletters.models import DeadLetter, RecoveryStatus
+from tests.support.connectors import build_message, import_from_source, recover_and_drain
+from tests.support.framework_samples import DRAMATIQ, EVENT, build_lambda_record
+from tests.unit.connectors.test_rabbitmq_headers import NSERVICEBUS
+
+pytestmark = pytest.mark.slow
+
+HEADERS_ATTRIBUTE = "NServiceBus.AmazonSQS.Headers"
+any_version = pytest.mark.parametrize("is_old", [False, True], ids=["new letter", "letter of 0.2.0"])
+
+
+def send(sqs, body, attributes=None, *, url=None, **request):
+    typed = {name: {"DataType": "String", "StringValue": value} for name, value in (attributes or {}).items()}
+    sqs.client.send_message(QueueUrl=url or sqs.dead_letter_url, MessageBody=body, MessageAttributes=typed, **request)
+
+
+def add_letter(sqs, body, attributes=None, *, is_old=False):
+    """Import a message. Version 0.2.0 stored it as it was."""
+    if is_old:
+        message = build_message(body=body.encode(), headers=attributes or {}, type=sqs.queue, destination=sqs.queue)
+        store_messages(get_connector("source"), [message])
+    else:
+        send(sqs, body, attributes)
+        import_from_source()
+    return DeadLetter.objects.get()
+
+
+def recover(sqs, letter, user):
+    """Return the body and the attributes that the consumer gets."""
+    recover_and_drain(letter, user)
+    (message,) = sqs.consume()
+    return message["Body"], {name: item["StringValue"] for name, item in message["MessageAttributes"].items()}
+
+
+def replace_text(letter, user, old, new):
+    draft = edit.get_draft(dead_letter_id=letter.pk, user=user)
+    text = draft.text.replace(old, new)
+    edit.edit_payload(dead_letter_id=letter.pk, user=user, text=text, reason="x", row_version=draft.row_version)
+
+
+def assert_reopened():
+    assert [(each.occurrence_count, each.recovery_status) for each in import_from_source()] == [
+        (2, RecoveryStatus.PENDING)
+    ]
+
+
+@any_version
+@pytest.mark.parametrize("via", ["sqs", "sns", "eventbridge"])
+def test_recovery_of_a_lambda_record_sends_the_exact_event(sqs, lea, via, is_old):
+    letter = add_letter(sqs, build_lambda_record(via=via), is_old=is_old)
+
+    assert recover(sqs, letter, lea)[0] == EVENT
+
+
+@any_version
+def test_edited_lambda_event_is_sent(sqs, lea, is_old):
+    letter = add_letter(sqs, build_lambda_record('{"coupon": "old"}'), is_old=is_old)
+
+    replace_text(letter, lea, '"old"', '"new"')
+
+    assert json.loads(recover(sqs, letter, lea)[0]) == {"coupon": "new"}
+
+
+def test_lambda_event_that_fails_in_its_queue_reopens_the_letter(sqs, lea):
+    letter = add_letter(sqs, build_lambda_record())
+    assert (letter.error_text, letter.failure_detail["detail"]) == (
+        "ValueError: no such card",
+        {"responsePayload": {"requestId": "r1"}},
+    )
+
+    recover_and_drain(letter, lea)
+    sqs.fail_redelivered()
+
+    assert_reopened()
+
+
+def test_lambda_event_that_is_itself_a_record_is_unpacked_once(sqs, lea):
+    letter = add_letter(sqs, build_lambda_record(build_lambda_record()))
+
+    assert recover(sqs, letter, lea)[0] == build_lambda_record()
+
+
+def test_lambda_record_that_failed_in_a_consumer_of_records_stays_whole():
+    body = build_lambda_record().encode()  # moto does not set this attribute.
+
+    assert envelopes.unpack(body, {}, {"DeadLetterQueueSourceArn": "arn:aws:sqs:eu-west-1:1:failures"}).body == body
+
+
+def test_lambda_record_of_a_stream_cannot_be_recovered(sqs):
+    letter = add_letter(sqs, build_lambda_record(None))
+
+    assert (letter.destination, letter.unrecoverable_reason) == (None, envelopes.NO_EVENT_REASON)
+
+
+def test_old_lambda_record_of_a_stream_is_not_sent(sqs, lea):
+    letter = recover_and_drain(add_letter(sqs, build_lambda_record(None), is_old=True), lea)
+
+    assert (letter.recovery_status, sqs.consume()) == (RecoveryStatus.HELD, [])
+
+
+def encode(fields):
+    return b64encode(json.dumps(fields).encode()).decode()
+
+
+@any_version
+def test_dramatiq_message_starts_afresh(sqs, lea, is_old):
+    body, attributes = recover(sqs, add_letter(sqs, encode(DRAMATIQ), is_old=is_old), lea)
+
+    sent = json.loads(b64decode(body))
+    assert sent["message_timestamp"] > DRAMATIQ["message_timestamp"]
+    assert sent | {"message_timestamp": 1} == DRAMATIQ | {"options": {"max_retries": 2, **attributes}}
+
+
+def test_edited_dramatiq_message_returns_to_its_letter_without_its_attributes(sqs, lea):
+    letter = add_letter(sqs, encode(DRAMATIQ))
+    assert (letter.message_type, letter.error_class) == ("charge", "ValueError")
+    replace_text(letter, lea, '"a"', '"b"')
+
+    sent = json.loads(b64decode(recover(sqs, letter, lea)[0]))
+    send(sqs, encode(sent | {"options": sent["options"] | DRAMATIQ["options"]}))
+
+    assert sent["kwargs"] == {"coupon": "b"}
+    assert_reopened()
+
+
+@pytest.mark.parametrize("source", ["sqs", "sqs_fifo"])
+def test_masstransit_message_returns_to_the_queue_that_its_error_queue_names(request, connect, lea, source):
+    sqs = request.getfixturevalue(source)
+    name = sqs.queue.removesuffix(".fifo") + ("_error.fifo" if sqs.fifo else "_error")
+    url = sqs.client.create_queue(QueueName=name, Attributes={"FifoQueue": "true"} if sqs.fifo else {})["QueueUrl"]
+    connect(sqs, queues=[name])
+    body = json.dumps({"messageType": ["urn:message:Shop:ChargeCard"], "message": {"orderId": 7}})
+    fault = {"MT-Reason": "fault", "MT-Fault-Message": "The bank is slow"}
+
+    def fail(attributes):
+        ordering = {"MessageGroupId": "g", "MessageDeduplicationId": str(len(attributes))} if sqs.fifo else {}
+        send(sqs, body, attributes | fault, url=url, **ordering)
+
+    fail({"tenant": "acme"})
+    (letter,) = import_from_source()
+    sent, attributes = recover(sqs, letter, lea)
+    fail(attributes)
+
+    assert (letter.message_type, letter.error_text, letter.warnings) == ("Shop.ChargeCard", "The bank is slow", None)
+    assert (sent, attributes.keys()) == (body, {"tenant", TOKEN_HEADER})
+    assert_reopened()
+
+
+def wrap_for_nservicebus(body, headers, *, has_envelope):
+    if has_envelope:
+        envelope = {"Headers": headers, "Body": b64encode(body.encode()).decode(), "S3BodyKey": None}
+        return json.dumps(envelope), {"NServiceBus.MessageId": "m1"}
+    return body, {"NServiceBus.MessageId": "m1", HEADERS_ATTRIBUTE: json.dumps(headers)}
+
+
+def unwrap_for_nservicebus(body, attributes):
+    if HEADERS_ATTRIBUTE in attributes:
+        return body, json.loads(attributes[HEADERS_ATTRIBUTE])
+    envelope = json.loads(body)
+    return b64decode(envelope["Body"]).decode(), envelope["Headers"]
+
+
+@any_version
+@pytest.mark.parametrize("has_envelope", [True, False])
+def test_nservicebus_message_is_sent_without_its_failure(sqs, lea, has_envelope, is_old):
+    headers = NSERVICEBUS | {"NServiceBus.MessageId": "m1", "NServiceBus.FailedQ": sqs.queue}
+    letter = add_letter(sqs, *wrap_for_nservicebus(EVENT, headers, has_envelope=has_envelope), is_old=is_old)
+
+    sent, attributes = recover(sqs, letter, lea)
+
+    body, headers = unwrap_for_nservicebus(sent, attributes)
+    assert (body, HEADERS_ATTRIBUTE in attributes) == (EVENT, not has_envelope)
+    assert headers.keys() == {"NServiceBus.MessageId", "NServiceBus.EnclosedMessageTypes", TOKEN_HEADER}
+
+
+@pytest.mark.parametrize("has_envelope", [True, False])
+def test_edited_nservicebus_message_has_a_new_id_and_returns_to_its_letter(sqs, lea, has_envelope):
+    sqs.create_source_queue(f"{sqs.queue}-other")
+    failure = NSERVICEBUS | {"NServiceBus.FailedQ": sqs.queue}
+    headers = failure | {"NServiceBus.MessageId": "m1"}
+    letter = add_letter(sqs, *wrap_for_nservicebus('{"coupon": "a"}', headers, has_envelope=has_envelope))
+    assert (letter.message_type, letter.error_class) == ("Shop.ChargeCard", "System.TimeoutException")
+    replace_text(letter, lea, '"a"', '"b"')
+
+    body, headers = unwrap_for_nservicebus(*recover(sqs, letter, lea))
+    send(sqs, *wrap_for_nservicebus(body, headers | failure, has_envelope=has_envelope))
+
+    assert (json.loads(body), headers["NServiceBus.MessageId"] == "m1") == ({"coupon": "b"}, False)
+    assert_reopened()
