@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, fields
 from datetime import timedelta
 from functools import cache, cached_property
 from hashlib import sha256
+from importlib.util import find_spec
 from json import JSONEncoder
 from pathlib import Path
 from typing import Any
@@ -60,10 +61,15 @@ REMOVED_SETTINGS = (
 LOG_MODES = ("off", "failures", "all")
 TRANSPORTS: Mapping[str, str] = {
     "inbox": "queues.transports.inbox.InboxTransport",
+    "kafka": "queues.transports.kafka.KafkaTransport",
     "kombu": "queues.transports.kombu.KombuTransport",
 }
 """The built-in transports, by the name that ROUTES uses."""
-TRANSPORT_OPTIONS: Mapping[str, tuple[str, ...]] = {"inbox": (), "kombu": ("url", "queue")}
+TRANSPORT_OPTIONS: Mapping[str, Mapping[str, type]] = {
+    "inbox": {},
+    "kafka": {"servers": str, "topic": str, "client": Mapping},
+    "kombu": {"url": str, "queue": str},
+}
 BROKER_SCHEMES = ("amqp", "amqps", "pyamqp", "redis", "rediss", "redis+socket", "sentinel", "memory")
 
 
@@ -127,7 +133,7 @@ class QueueSettings:
     instance_timeout_seconds: float = 60
     """A worker without a heartbeat for this long is considered stopped."""
 
-    routes: Mapping[str, str | Mapping[str, str]] = field(default_factory=dict)
+    routes: Mapping[str, str | Mapping[str, Any]] = field(default_factory=dict)
     """Maps outbox destinations, or patterns with * and ?, to a transport name or `{"transport": name, **options}`."""
     hold_outbox_types: tuple[str, ...] = ()
     """Outbox message types, or patterns, that block their stream when they are dead-lettered."""
@@ -269,12 +275,22 @@ def _check_routes(routes: object) -> None:
             raise InvalidSetting("ROUTES", mask({destination: route}), expected)
         allowed = TRANSPORT_OPTIONS[str(transport)]
         for name, value in options.items():
-            if name not in allowed or not isinstance(value, str) or not value:
-                expected = f"a string option of the {transport} transport ({', '.join(allowed) or 'it has none'})"
+            if name not in allowed or not isinstance(value, allowed[name]) or value == "":
+                expected = f"a valid option of the {transport} transport ({', '.join(allowed) or 'it has none'})"
                 raise InvalidSetting(f"ROUTES[{destination!r}]", mask({name: value}), expected)
         if (url := options.get("url")) and urlsplit(url).scheme not in BROKER_SCHEMES:
             expected = f"a URL that starts with {', '.join(f'{scheme}://' for scheme in BROKER_SCHEMES)}"
             raise InvalidSetting(f"ROUTES[{destination!r}]", mask({"url": url}), expected)
+        if transport == "kafka":
+            _check_kafka_route(destination, options)
+
+
+def _check_kafka_route(destination: str, options: Mapping[str, Any]) -> None:
+    if "servers" not in options:
+        raise InvalidSetting(f"ROUTES[{destination!r}]", mask(options), 'a route with the option "servers"')
+    if find_spec("confluent_kafka") is None:
+        expected = "another transport, unless you install confluent-kafka or the `kafka` extra"
+        raise InvalidSetting(f"ROUTES[{destination!r}]", "kafka", expected)
 
 
 def _check_celery_queues(names: object) -> None:

@@ -15,18 +15,25 @@ def get_body(message: OutgoingMessage) -> bytes:
     return message.event_data.encode() if message.envelope_raw is None else message.envelope_raw
 
 
-def build_headers(message: OutgoingMessage) -> dict[str, str]:
-    """Return the CloudEvents attributes merged with the message's custom headers.
+def get_stream(message: OutgoingMessage) -> str:
+    """Return the name of the message's stream, or else its ID, or "" if it has no stream."""
+    stream = message.metadata.get("stream") or str(message.stream_id or "")
+    return stream if isinstance(stream, str) else json.dumps(stream)
+
+
+def build_headers(message: OutgoingMessage, prefix: str = "ce-") -> dict[str, str]:
+    """Return the CloudEvents attributes, whose names start with `prefix`, merged with the message's custom headers.
 
     Custom headers can override the source and the time, but not the id, the type or the stream.
     """
-    headers = {"ce-source": conf().service, "ce-time": message.sent_at.isoformat()}
+    headers = {f"{prefix}source": conf().service, f"{prefix}time": message.sent_at.isoformat()}
     custom_headers = message.metadata.get("headers")
     if isinstance(custom_headers, Mapping):
         headers.update(custom_headers)
-    headers |= {"ce-specversion": "1.0", "ce-id": str(message.message_id), "ce-type": message.message_type}
-    if message.metadata.get("stream") or message.stream_id:
-        headers["ce-partitionkey"] = message.metadata.get("stream") or str(message.stream_id)
+    attributes = {"specversion": "1.0", "id": str(message.message_id), "type": message.message_type}
+    if stream := get_stream(message):
+        attributes["partitionkey"] = stream
+    headers |= {prefix + name: value for name, value in attributes.items()}
     if message.recovery_token:
         headers[TOKEN_HEADER] = message.recovery_token
     # Rows inserted with SQL can have any JSON value as a header.

@@ -80,7 +80,8 @@ def test_lock_pins_every_dependency_with_hashes(filename: str, extra_names: list
 def test_requirements_leave_versions_and_builds_to_the_host():
     """Each has a floor, which `.ci/run` tests, and no extra. Only Celery has an upper bound."""
     extras = PYPROJECT["project"]["optional-dependencies"]
-    requirements = [*PYPROJECT["project"]["dependencies"], *extras["alerts"], *extras["api"], *extras["sqs"]]
+    optional = [line for name in ("alerts", "api", "kafka", "sqs") for line in extras[name]]
+    requirements = [*PYPROJECT["project"]["dependencies"], *optional]
 
     assert [line for line in requirements if not re.fullmatch(r"[\w-]+>=[\d.]+", line)] == ["celery>=5.3.6,<6"]
 

@@ -1,0 +1,202 @@
+"""Publish to Kafka, for the outbox and for the recoveries of the Kafka connector.
+
+librdkafka reports the same timeout for a broker that is down as for one that stored the record and answered late. So,
+as in `deadletters.common.publisher`, a request for the topic's metadata comes first. If that fails, nothing was sent.
+"""
+
+import json
+import os
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, ClassVar
+
+from deadletters.common.exceptions import MessageTooLarge
+from queues.conf import conf
+from queues.core.exceptions import NotReady, PublishUnconfirmed, QueuesError, Unpublishable
+from queues.transports import cloudevents
+from queues.transports.base import OutgoingMessage
+
+try:
+    import confluent_kafka
+    from confluent_kafka import KafkaError, KafkaException
+except ImportError as error:
+    raise ImportError("Kafka needs confluent-kafka. Install it, or the `kafka` extra.") from error
+
+TRUST_SECONDS = 1
+"""For this long after a confirmation, the topic's metadata is not requested again."""
+POLL_SECONDS = 0.05
+REPORT_SECONDS = 3
+"""How long after a record's timeout librdkafka may take to report it."""
+
+_DEFAULTS = {
+    "client.id": "deadletters",
+    "log_level": 0,  # librdkafka would write to standard error. Its errors are raised instead.
+    "socket.keepalive.enable": True,
+}
+_PRODUCER_DEFAULTS = {
+    "linger.ms": 0,  # Each thread waits for its record, so a delay would collect no more of them.
+    "message.max.bytes": 100_000_000,  # The topic's limit decides. Above 100 MiB, a broker closes the connection.
+    "batch.size": 16_384,  # A broker refuses a whole batch for its size, so large records must travel alone.
+}
+_PRODUCER_GUARANTEES = {
+    "acks": "all",
+    "enable.idempotence": True,
+    "partitioner": "murmur2_random",  # Java's. The default would send most keys to other partitions.
+    "delivery.report.only.error": False,
+}
+_TOO_LARGE = (KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE)
+_MISSING_TOPIC = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, KafkaError.TOPIC_EXCEPTION)
+
+Headers = Sequence[tuple[str, str | bytes | None]]
+
+_producers: dict[tuple[int, str], "Producer"] = {}
+"""By process id and configuration. A forked child must neither use nor destroy its parent's clients."""
+
+
+class TopicUnavailable(QueuesError):
+    """The topic does not exist, or the user may not use it."""
+
+
+def build_config(servers: str, client: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the librdkafka properties that producers, consumers and admin clients share."""
+    return {**_DEFAULTS, **client, "bootstrap.servers": servers, "allow.auto.create.topics": False}
+
+
+def describe_topic_error(topic: str, error: KafkaError) -> str:
+    """Return advice if the error means that a topic is missing or forbidden, and otherwise an empty string."""
+    if error.code() in _MISSING_TOPIC:
+        return f'There is no topic "{topic}" on Kafka. Check its name, or create it.'
+    if error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED:
+        return f'Kafka denied access to the topic "{topic}". Check the ACLs of the user.'
+    return ""
+
+
+class ConnectionErrors:
+    """A client's `error_cb`. A request only times out, and this callback gets the cause when the client is polled."""
+
+    def __init__(self) -> None:
+        self.latest: KafkaError | None = None
+
+    def __call__(self, error: KafkaError) -> None:
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:
+            self.latest = error
+
+    def describe(self, error: KafkaError) -> str:
+        """Explain why a request has failed."""
+        cause = self.latest or error
+        if cause.code() == KafkaError._AUTHENTICATION:
+            return f"Kafka refused the credentials. Check the sasl properties. ({cause.str()})"
+        return f"Kafka cannot be reached: {cause.str()}"
+
+
+class Producer:
+    """An idempotent producer that waits until all in-sync replicas have each record. Threads can share it."""
+
+    def __init__(self, config: Mapping[str, Any], timeout: float) -> None:
+        self.timeout = timeout
+        self.has_failed = False
+        self._errors = ConnectionErrors()
+        self._confirmed_at: dict[str, float] = {}
+        self._poll_lock = threading.Lock()
+        own = {"message.timeout.ms": round(timeout * 1000), "error_cb": self._errors}
+        self._client = confluent_kafka.Producer({**_PRODUCER_DEFAULTS, **config, **_PRODUCER_GUARANTEES, **own})
+
+    def send(self, topic: str, *, key: bytes | None, value: bytes | None, headers: Headers) -> None:
+        """Send a record once, to the partition that Java's default partitioner would choose for its key.
+
+        Raises:
+            NotReady: Kafka is unreachable or refuses the credentials. It does not have the record.
+            TopicUnavailable: The topic is missing or forbidden.
+            Unpublishable: The record is too large, or is invalid for the topic.
+            PublishUnconfirmed: Kafka may have the record.
+        """
+        if time.monotonic() > self._confirmed_at.get(topic, -TRUST_SECONDS) + TRUST_SECONDS:
+            self._check_topic(topic)
+        reports: list[KafkaError | None] = []
+        try:
+            self._client.produce(
+                topic, value, key, headers=list(headers), on_delivery=lambda error, _record: reports.append(error)
+            )
+        except BufferError as error:
+            raise NotReady("Too many records are waiting for Kafka.") from error
+        except KafkaException as error:
+            raise self._convert_error(topic, error.args[0], default=NotReady) from error
+
+        deadline = time.monotonic() + self.timeout + REPORT_SECONDS
+        while not reports and time.monotonic() < deadline:
+            with self._poll_lock, suppress(KafkaException):  # A fatal error also ends each waiting record.
+                if not reports:  # Another thread's poll may have served this record's callback.
+                    self._client.poll(POLL_SECONDS)
+        if report := reports[0] if reports else KafkaError(KafkaError._MSG_TIMED_OUT):
+            raise self._convert_error(topic, report, default=PublishUnconfirmed)
+        self._confirmed_at[topic], self._errors.latest = time.monotonic(), None
+
+    def _check_topic(self, topic: str) -> None:
+        try:
+            metadata = self._client.list_topics(topic, timeout=self.timeout).topics[topic]
+        except KafkaException as error:
+            with self._poll_lock, suppress(KafkaException):
+                self._client.poll(0)
+            raise NotReady(self._errors.describe(error.args[0])) from error
+        if metadata.error:
+            raise self._convert_error(topic, metadata.error, default=NotReady)
+        if any(partition.leader < 0 for partition in metadata.partitions.values()):
+            raise NotReady(f'A partition of the topic "{topic}" has no leader.')
+
+    def _convert_error(self, topic: str, error: KafkaError, *, default: type[QueuesError]) -> QueuesError:
+        self._confirmed_at.pop(topic, None)
+        self.has_failed |= error.code() == KafkaError._FATAL
+        if advice := describe_topic_error(topic, error):
+            return TopicUnavailable(advice)
+        if error.code() in _TOO_LARGE:
+            return MessageTooLarge(f'The record is too large for the topic "{topic}": {error.str()}')
+        if error.code() == KafkaError.INVALID_RECORD:
+            return Unpublishable(f'The topic "{topic}" refused the record. If it is compacted, records need a key.')
+        return default(f"Kafka did not confirm the record: {error.str()}")
+
+
+def get_producer(servers: str, client: Mapping[str, Any]) -> Producer:
+    """Return this process's producer for a cluster. Raises NotReady if librdkafka rejects a property."""
+    config, timeout = build_config(servers, client), conf().transport_timeout_seconds
+    key = os.getpid(), json.dumps([config, timeout], sort_keys=True, default=repr)
+    producer = _producers.get(key)
+    if producer is None or producer.has_failed:
+        try:
+            producer = _producers[key] = Producer(config, timeout)
+        except KafkaException as error:
+            raise NotReady(f"The Kafka client is misconfigured: {error.args[0].str()}") from error
+    return producer
+
+
+def close_all() -> None:
+    """Forget this process's producers. Each disconnects once no thread is using it."""
+    for key in [key for key in _producers.copy() if key[0] == os.getpid()]:
+        _producers.pop(key, None)
+
+
+class KafkaTransport:
+    """Publishes to an existing topic, in the binary mode of CloudEvents' Kafka binding. The key is the stream.
+
+    Args:
+        servers: The bootstrap servers, separated by commas.
+        topic: The topic. Defaults to the message's destination.
+        client: Further librdkafka properties, such as those for TLS and SASL.
+    """
+
+    atomic: ClassVar[bool] = False
+
+    def __init__(self, *, servers: str, topic: str = "", client: Mapping[str, Any] | None = None) -> None:
+        self.servers, self.topic, self.client = servers, topic, client or {}
+
+    def publish(self, message: OutgoingMessage) -> None:
+        """Send the message once and wait for the broker's confirmation. See `Producer.send` for the exceptions."""
+        headers = {"content-type": cloudevents.CONTENT_TYPE, **cloudevents.build_headers(message, prefix="ce_")}
+        stream = cloudevents.get_stream(message)
+        get_producer(self.servers, self.client).send(
+            self.topic or message.destination or "",
+            key=stream.encode() if stream else None,
+            value=cloudevents.get_body(message),
+            headers=list(headers.items()),
+        )
