@@ -69,6 +69,7 @@ nav:
           - how-to/services.md
           - how-to/other-languages.md
           - how-to/celery.md
+          - how-to/kafka.md
           - how-to/rabbitmq.md
           - how-to/sqs.md
           - how-to/whizbang.md
@@ -101,6 +102,7 @@ nav:
       - reference/commands.md
       - reference/checks.md
       - reference/connectors.md
+      - reference/formats.md
       - reference/lifecycle.md
       - reference/sql.md
       - reference/glossary.md

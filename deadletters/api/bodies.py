@@ -202,6 +202,9 @@ class RunStart(RecoveryRequest):
 
 class Receipt(Body):
     token = serializers.CharField(max_length=100, help_text="The token of the redelivered message.")
+    consumer_group = serializers.CharField(
+        required=False, max_length=1_000, help_text="For a Kafka record, the consumer group that has processed it."
+    )
 
 
 class ReportedSubject(serializers.Serializer):

@@ -344,7 +344,13 @@ class Receipts(Endpoint):
     )
     def post(self, request: Request, data: JSON) -> JSON | HttpResponse:
         """Confirm that a redelivered message was processed, which makes its letter Recovered."""
-        dead_letter_id = reporting.report_receipt(user=request.user, token=data["token"])
+        try:
+            dead_letter_id = reporting.report_receipt(
+                user=request.user, token=data["token"], consumer_group=data.get("consumer_group", "")
+            )
+        except reporting.WrongConsumerGroup:
+            message = _("The receipt must name the consumer group for which the message was sent.")
+            return error_response(HTTPStatus.CONFLICT, "wrong_consumer_group", message)
         if dead_letter_id is None:
             message = _("The receipt was recorded, but the letter has since failed again or been edited.")
             return error_response(HTTPStatus.CONFLICT, "superseded", message)

@@ -64,7 +64,9 @@ def decide(letter: DeadLetter, choice: str | None = None) -> None:
             texts = [warning["text"] for warning in warnings]
             route = connector.rebuild_route(route.imported, queue, texts, headers, properties)
             route = route._replace(imported=letter.destination or "")
-        route = connector.apply_rules(route, queue, headers)
+        previous_doubt, route = route.doubt, connector.update_route(route, queue, headers, properties)
+        if route.doubt != previous_doubt:
+            warnings = [each for each in warnings if each["code"] != WarningCode.ROUTE]
     elif choice is None:
         return
     if choice is not None:
@@ -126,8 +128,9 @@ def refresh_source(connector: Connector) -> None:
     if isinstance(connector, BrokerConnector):
         state = ConnectorState.objects.filter(name=connector.name).exclude(rules_digest=connector.rules_digest)
         letters = DeadLetter.objects.filter(source_table=connector.name)
-        if state.exists() and not refresh(letters, MAX_REFRESHED_PER_IMPORT):
-            state.update(rules_digest=connector.rules_digest)
+        if state.exists():
+            # Until all are done, the letters match no version of the option, not even one that is rolled back to.
+            state.update(rules_digest="" if refresh(letters, MAX_REFRESHED_PER_IMPORT) else connector.rules_digest)
 
 
 def list_known_queues(source: str, wanted: str = "") -> list[str]:

@@ -8,6 +8,7 @@ from uuid import UUID
 
 from django.db import transaction
 
+from deadletters.common import typed_json
 from deadletters.common.failures.failure import DEFAULT_LIMITS
 from deadletters.common.text import excerpt
 from deadletters.common.tokens import parse_token
@@ -79,23 +80,39 @@ def find_tokens(values: Iterable[object], connector: Connector | None = None) ->
     return {secret: token for secret, token in tokens.items() if connector is None or token.is_valid_for(connector)}
 
 
-def confirm_recovery(token: str | bytes | None) -> UUID | None:
+def confirm_recovery(token: str | bytes | None, *, consumer_group: str = "") -> UUID | None:
     """Mark the letter of a redelivered message as Recovered. Repeating the call is safe.
 
     Call it after the consumer has succeeded, or in the transaction that holds the consumer's changes.
 
     Args:
         token: The message's `deadletters-token` header. Passing None does nothing and makes no query.
+        consumer_group: The caller's Kafka consumer group. Only the group for which a record was sent can confirm it.
 
     Returns:
-        The letter's id. None if the token was not issued or its letter was purged. Also None if the letter has since
-        been edited or reopened, or has failed again; it then gets a warning that the work has been done once.
+        The letter's id. None if the token was not issued, was meant for another consumer group, or its letter was
+        purged. Also None if the letter has since been edited or reopened, or has failed again; it then gets a warning
+        that the work has been done once.
     """
     for issued in find_tokens([token]).values():
+        if not is_intended_consumer(issued, consumer_group):
+            log.warning("receipts_ignored", connector=issued.source, count=1)
+            return None
         _confirm({issued.id: None}, {})
         if DeadLetter.objects.filter(pk=issued.dead_letter_id, recovery_status=RecoveryStatus.RECOVERED).exists():
             return issued.dead_letter_id
     return None
+
+
+def is_intended_consumer(token: IssuedToken, consumer_group: str) -> bool:
+    """Return whether the letter's connector accepts a receipt from this consumer group."""
+    if (connector := get_connectors().get(token.source)) is None:
+        return True
+    letter = DeadLetter.objects.filter(pk=token.dead_letter_id).only("destination", "metadata").first()
+    if letter is None:
+        return False
+    properties = typed_json.decode(json.loads(letter.metadata).get("properties", {}))
+    return connector.accepts_receipt(letter.destination or "", properties, consumer_group)
 
 
 def store_receipts(connector: Connector, receipts: Sequence[Receipt]) -> None:

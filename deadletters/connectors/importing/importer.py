@@ -15,7 +15,7 @@ from django.db.models.functions import Now
 
 from deadletters.common.text import escape_controls
 from deadletters.connectors import destinations
-from deadletters.connectors.base import Batch, Connector, ConnectorError, Receipt, Success
+from deadletters.connectors.base import Batch, Connector, ConnectorError, ImportedMessage, Receipt, Success
 from deadletters.connectors.importing import deaths, evidence
 from deadletters.connectors.importing.salvage import store_or_salvage
 from deadletters.connectors.importing.storage import ImportOutcome, find_succeeded_letters, lock_imports
@@ -221,6 +221,26 @@ def store_records(connector: Connector, batch: Batch) -> Counter[ImportOutcome]:
     evidence.settle(letter_ids)
     evidence.settle_awaited(reported_ids)
     return Counter(message.outcome for message in stored)
+
+
+def peek(connector: Connector, count: int) -> tuple[list[ImportedMessage], list[str]]:
+    """Return the next few messages and the source's masked warnings, without acknowledging or saving anything.
+
+    Raises:
+        ConnectorError: The source cannot be read. The message is masked.
+    """
+    messages: list[ImportedMessage] = []
+    warnings: list[str] = []
+    try:
+        with closing(connector.fetch(get_cursor(connector))) as batches:
+            for batch in batches:
+                messages += batch.messages
+                warnings += map(_clean, batch.warnings)
+                if len(messages) >= count:
+                    break
+    except ConnectorError as error:
+        raise ConnectorError(_clean(str(error))) from error
+    return messages[:count], list(dict.fromkeys(warnings))
 
 
 def get_cursor(connector: Connector) -> Any:

@@ -12,12 +12,16 @@ from deadletters.audit import log
 from deadletters.common.tokens import parse_token
 from deadletters.connectors.base import ImportedMessage
 from deadletters.connectors.importing.storage import ImportOutcome, StoredMessage, store_messages
-from deadletters.connectors.receipts import confirm_recovery, find_tokens
+from deadletters.connectors.receipts import confirm_recovery, find_tokens, is_intended_consumer
 from deadletters.connectors.registry import get_connectors
 from deadletters.connectors.webhook import WebhookConnector
 from deadletters.core import permissions
 from deadletters.core.exceptions import field_error
 from deadletters.models import DeadLetter
+
+
+class WrongConsumerGroup(Exception):
+    """A receipt does not name the consumer group for which its message was sent."""
 
 
 @transaction.atomic
@@ -41,12 +45,13 @@ def report_letter(*, user: Any, source: str, message: ImportedMessage) -> Stored
 
 
 @transaction.atomic
-def report_receipt(*, user: Any, token: str) -> UUID | None:
+def report_receipt(*, user: Any, token: str, consumer_group: str = "") -> UUID | None:
     """Confirm a recovery, and return the letter's id. Return None if the letter has since been edited or has failed.
 
     Raises:
         ValidationError: The token is malformed.
         DeadLetter.DoesNotExist: The token was not issued, or its source collects its own receipts.
+        WrongConsumerGroup: The message was sent for another consumer group.
     """
     log.authorize_ignoring_limits(user, permissions.REPORT)
     secret = parse_token(token)
@@ -57,7 +62,9 @@ def report_receipt(*, user: Any, token: str) -> UUID | None:
     if issued is None or issued.is_remote or (connector and connector.kind.is_worker):
         raise DeadLetter.DoesNotExist
     actor = log.authorize(user, permissions.REPORT, sources=[issued.source])
+    if not is_intended_consumer(issued, consumer_group):
+        raise WrongConsumerGroup
     letter = DeadLetter.objects.locked().only("pk").get(pk=issued.dead_letter_id)
     if letter.tokens.filter(pk=issued.id, confirmed_at=None).exists():
         log.record(actor=actor, action="receipt", dead_letter_id=letter.pk)
-    return confirm_recovery(token)
+    return confirm_recovery(token, consumer_group=consumer_group)

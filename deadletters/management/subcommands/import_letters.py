@@ -9,11 +9,13 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any
 
+from django.db import transaction
 from tqdm import tqdm
 
 from deadletters.audit import log
 from deadletters.connectors import Connector, ConnectorError
 from deadletters.connectors.importing import importer, jsonlines
+from deadletters.connectors.importing.salvage import store_or_salvage
 from deadletters.connectors.importing.storage import ImportOutcome
 from deadletters.connectors.registry import get_connector, get_connectors
 from deadletters.core import permissions
@@ -26,6 +28,11 @@ from deadletters.management.subcommands.base import (
     add_subcommand,
     parse_non_empty,
 )
+from deadletters.management.subcommands.show import format_tree
+from deadletters.reports.export_letters import show_letter
+
+DRY_RUN_MESSAGES = 5
+DRY_RUN_FIELDS = ("type", "destination", "error", "warnings", "subjects", "metadata", "payload", "payload_hidden")
 
 
 def register(subparsers: Any) -> None:
@@ -36,29 +43,19 @@ def register(subparsers: Any) -> None:
         type=parse_non_empty,
         help="read this JSON Lines file instead (- for stdin); its letters belong to CONNECTOR, if given",
     )
+    parser.add_argument(
+        "--dry-run",
+        action="store_true",
+        help=f"show how the next {DRY_RUN_MESSAGES} messages of one connector would be read, and store nothing",
+    )
 
 
 def handle_import(context: Context) -> int:
     log.authorize_ignoring_limits(context.user, permissions.TRIAGE)
     path = context.options.file
-    try:
-        connectors = [get_connector(name) for name in context.options.names]
-    except ConnectorError as error:
-        raise UsageError(str(error)) from error
-    if path:
-        if len(connectors) > 1:
-            raise UsageError("A file can be imported into only one connector.")
-        connectors = connectors or [jsonlines.FileSource("file")]
-        if not get_allowed_sources(context.user, permissions.TRIAGE).is_all:
-            # The user can write anything in the file, so it must not reach the letters of other sources.
-            connectors = [copy(connectors[0])]
-            connectors[0].kind = connectors[0].kind.without_trust()
-    elif pushed := [connector.name for connector in connectors if not connector.polls]:
-        raise UsageError(f"{pushed[0]} reports its own failures, so there is nothing to fetch.")
-    elif not connectors:
-        connectors = [connector for connector in get_connectors().values() if connector.polls]
-        if not connectors:
-            raise UsageError("No connector to import from is configured. Configure one, or pass --file.")
+    connectors = _choose_connectors(context)
+    if context.options.dry_run:
+        return _run_dry(context, connectors)
 
     actor = log.authorize(context.user, permissions.TRIAGE, sources=[connector.name for connector in connectors])
     exit_code = SUCCESS
@@ -76,6 +73,54 @@ def handle_import(context: Context) -> int:
         summary = "{created:,} created, {reopened:,} reopened, {duplicate:,} already imported".format(**numbers)
         context.write_result({"source": connector.name, **numbers}, f"{connector.name}: {summary}")
     return exit_code
+
+
+def _choose_connectors(context: Context) -> list[Connector]:
+    try:
+        connectors = [get_connector(name) for name in context.options.names]
+    except ConnectorError as error:
+        raise UsageError(str(error)) from error
+    if context.options.file:
+        if len(connectors) > 1:
+            raise UsageError("A file can be imported into only one connector.")
+        connectors = connectors or [jsonlines.FileSource("file")]
+        if not get_allowed_sources(context.user, permissions.TRIAGE).is_all:
+            # The user can write anything in the file, so it must not reach the letters of other sources.
+            connectors = [copy(connectors[0])]
+            connectors[0].kind = connectors[0].kind.without_trust()
+    elif pushed := [connector.name for connector in connectors if not connector.polls]:
+        raise UsageError(f"{pushed[0]} reports its own failures, so there is nothing to fetch.")
+    elif not connectors:
+        connectors = [connector for connector in get_connectors().values() if connector.polls]
+        if not connectors:
+            raise UsageError("No connector to import from is configured. Configure one, or pass --file.")
+    return connectors
+
+
+def _run_dry(context: Context, connectors: list[Connector]) -> int:
+    """Store a few messages in a transaction that is rolled back, so that they are read and masked as real letters."""
+    if context.options.file or len(connectors) != 1:
+        raise UsageError("--dry-run needs the name of one connector, and no file.")
+    (connector,) = connectors
+    if not connector.supports_dry_run:
+        raise UsageError(f"{connector.name} has no dry run, because reading its messages can change them.")
+    log.authorize(context.user, permissions.TRIAGE, sources=[connector.name])
+    try:
+        messages, warnings = importer.peek(connector, DRY_RUN_MESSAGES)
+    except ConnectorError as error:
+        context.write_message(f"{connector.name}: {error}")
+        return FAILURE
+    with transaction.atomic():
+        stored = store_or_salvage(connector, messages)
+        letters = [show_letter(dead_letter_id=each.dead_letter_id, user=context.user) for each in stored]
+        transaction.set_rollback(True)
+    for letter in letters:
+        fields = {name: letter[name] for name in DRY_RUN_FIELDS}
+        context.write_result(fields, "\n".join([*format_tree(fields), ""]))
+    for warning in warnings:
+        context.write_message(f"{connector.name}: Warning: {warning}")
+    context.write_message(f"{connector.name}: {len(messages)} read. This was a dry run, so nothing was stored.")
+    return SUCCESS
 
 
 def _import_connector(context: Context, connector: Connector, bar: Any) -> Counter[ImportOutcome]:

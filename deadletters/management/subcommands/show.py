@@ -55,16 +55,16 @@ def handle_list(context: Context) -> int:
 
 def handle_show(context: Context) -> int:
     letter = export_letters.show_letter(dead_letter_id=context.options.id, user=context.user)
-    context.write_result(letter, "\n".join(_format_tree(letter)))
+    context.write_result(letter, "\n".join(format_tree(letter)))
     return SUCCESS
 
 
-def _format_tree(data: Any, indent: str = "") -> Iterator[str]:
+def format_tree(data: Any, indent: str = "") -> Iterator[str]:
     """Yield `name: value` lines for a mapping or list, indenting nested values."""
     for name, value in data.items() if isinstance(data, Mapping) else enumerate(data, 1):
         if isinstance(value, Mapping | list | tuple) and value:
             yield f"{indent}{name}:"
-            yield from _format_tree(value, f"{indent}  ")
+            yield from format_tree(value, f"{indent}  ")
         elif value in (None, [], {}):
             yield f"{indent}{name}: -"
         else:

@@ -11,8 +11,17 @@ from django.contrib.auth.models import User
 from deadletters.connectors import Connector
 from deadletters.connectors.registry import get_connector
 from queues import circuits
-from tests.support.connector_sources import CelerySource, RabbitMQSource, Source, SQSSource, WhizbangSource
+from tests.support.connector_sources import (
+    CelerySource,
+    FolderSource,
+    RabbitMQSource,
+    Source,
+    SQSSource,
+    WhizbangSource,
+)
 from tests.support.factories import create_user
+from tests.support.kafka import Broker
+from tests.support.kafka_source import KafkaSource, run_mock_cluster
 from tests.support.workers import database_url
 
 
@@ -65,6 +74,17 @@ def sqs_fifo(sqs_url: str, connect: Any) -> Iterator[SQSSource]:
 
 
 @pytest.fixture
+def kafka(kafka_broker: Broker, connect: Any) -> Iterator[KafkaSource]:
+    yield from _use(KafkaSource(kafka_broker.servers, kafka_broker), connect)
+
+
+@pytest.fixture
+def kafka_mock(connect: Any) -> Iterator[KafkaSource]:
+    with run_mock_cluster() as servers:
+        yield from _use(KafkaSource(servers), connect)
+
+
+@pytest.fixture
 def whizbang(connect: Any) -> Iterator[WhizbangSource]:
     yield from _use(WhizbangSource(database_url()), connect)
 
@@ -72,3 +92,10 @@ def whizbang(connect: Any) -> Iterator[WhizbangSource]:
 @pytest.fixture
 def celery(tmp_path: Path, connect: Any) -> Iterator[CelerySource]:
     yield from _use(CelerySource(tmp_path), connect)
+
+
+@pytest.fixture
+def folder(tmp_path: Path, connect: Any) -> FolderSource:
+    source = FolderSource(tmp_path)
+    connect(source)
+    return source

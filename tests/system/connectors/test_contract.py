@@ -28,15 +28,18 @@ pytestmark = pytest.mark.django_db(transaction=True)
 SOURCES = [
     "celery",
     "whizbang",
+    "folder",
     pytest.param("rabbit", marks=pytest.mark.slow),
     pytest.param("sqs", marks=pytest.mark.slow),
+    pytest.param("kafka", marks=pytest.mark.kafka),
 ]
 VARIANTS = [
+    "kafka_mock",
     pytest.param("rabbit_quorum", marks=pytest.mark.slow),
     pytest.param("sqs_fifo", marks=pytest.mark.slow),
 ]
 """Other queue types of the same connectors. They skip the tests in which the type makes no difference."""
-BROKERS = ["celery", *SOURCES[2:]]
+BROKERS = ["celery", pytest.param("rabbit", marks=pytest.mark.slow), pytest.param("sqs", marks=pytest.mark.slow)]
 """The sources that can hold Celery tasks."""
 
 

@@ -1,0 +1,274 @@
+"""Import Kafka's dead-letter topics, and redeliver their records to the consumer groups in which they failed."""
+
+import json
+import time
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from deadletters.common.failures.failure import Failure
+from deadletters.common.failures.reasons import FailureReason, SourceReason
+from deadletters.common.failures.warnings import LetterWarning, WarningCode
+from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
+from deadletters.connectors.base import Route
+from deadletters.connectors.brokers import BrokerConnector
+from deadletters.connectors.frameworks import get_message_type
+from deadletters.connectors.kafka.consumers import Consumer, parse_topics
+from deadletters.connectors.kafka.headers import (
+    Diagnosis,
+    diagnose,
+    get_application_headers,
+    get_latest,
+    to_bytes,
+    to_mapping,
+    to_pairs,
+    to_readable,
+)
+from deadletters.connectors.kafka.reader import Reader, TopicCursor
+from deadletters.core.digests import get_digest
+from queues.core.outcomes import Terminal
+from queues.transports import kafka
+
+if TYPE_CHECKING:
+    from confluent_kafka import Message
+
+BATCH_SIZE = 500
+
+GROUP_HEADER = "deadletters-consumer-group"
+"""The consumer group for which a recovery is meant."""
+LETTER_HEADER = "deadletters-letter"
+"""A `_Recovery` as a JSON array."""
+_OWN_HEADERS = (TOKEN_HEADER, GROUP_HEADER, LETTER_HEADER)
+
+MAY_NOT_RETURN_WARNING = LetterWarning(
+    WarningCode.MAY_NOT_RETURN,
+    "If this record fails again, it returns only if its consumer sends it to an imported dead-letter topic.",
+)
+UNREADABLE_HEADERS_WARNING = LetterWarning(
+    WarningCode.OTHER, "The name of a header is not valid UTF-8, so no header could be read. Recovery sends none."
+)
+
+
+class _Recovery(NamedTuple):
+    """Links a redelivered record to its letter. A second failure has a new offset, and may have other bytes.
+
+    Attributes:
+        identity, type: Those of the letter.
+        topic: Where the record was sent.
+        key_digest: See `_digest_key`.
+    """
+
+    identity: str
+    type: str
+    topic: str
+    key_digest: str
+
+
+class KafkaConnector(BrokerConnector):
+    """Reads dead-letter topics. It never creates a topic, joins a consumer group or commits an offset.
+
+    Args:
+        servers: The bootstrap servers, separated by commas.
+        topics: For each dead-letter topic, the consumers that write to it. Each has a `group`, the `topic` that it
+            reads, and either a `replay_topic` or `use_original_topic`.
+        client: Further librdkafka properties, such as those for TLS and SASL.
+    """
+
+    label = "Kafka"
+    reason_labels = {
+        FailureReason.BROKER_DEAD_LETTER: "Sent to a dead-letter topic",
+        FailureReason.SERIALIZATION_ERROR: "Invalid message",
+    }
+    supports_dry_run = True
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        servers: str,
+        topics: Mapping[str, Sequence[Mapping[str, Any]]],
+        client: Mapping[str, Any] | None = None,
+    ) -> None:
+        if not (servers and isinstance(servers, str)):
+            raise ValueError('servers must be text such as "kafka1:9092,kafka2:9092".')
+        if not isinstance(client, Mapping | None):
+            raise ValueError("client must map the names of librdkafka properties to their values.")  # noqa: TRY004
+        self.servers, self.client, self.consumers = servers, client or {}, parse_topics(topics)
+        self.replay_groups = {
+            consumer.destination: consumer.group
+            for consumers in self.consumers.values()
+            for consumer in consumers
+            if not consumer.uses_original_topic
+        }
+        super().__init__(name, list(self.consumers), None, list(self.replay_groups))
+        self.rules_digest = get_digest(self.consumers)
+
+    def count_pending(self, cursor: Any) -> int:
+        return self._open_reader(cursor).count_pending()
+
+    def fetch(self, cursor: Any) -> Generator[Batch, None, None]:
+        reader = self._open_reader(cursor)
+        with closing(reader.read(BATCH_SIZE)) as batches:
+            for records in batches:
+                messages = [self._convert(record, reader.topics) for record in records]
+                yield Batch(messages=messages, cursor=reader.cursor, warnings=list(reader.warnings))
+        yield Batch(cursor=reader.cursor, warnings=list(reader.warnings), is_incomplete=reader.has_open_transaction)
+        if reader.errors:  # They did not stop the import of the other topics.
+            raise ConnectorError(" ".join(reader.errors))
+
+    def _open_reader(self, cursor: Any) -> Reader:
+        reader = Reader(kafka.build_config(self.servers, self.client), cursor)
+        reader.find_pending(self.queues)
+        return reader
+
+    def _convert(self, record: "Message", cursors: Mapping[str, TopicCursor]) -> ImportedMessage:
+        topic, key, value, warnings = str(record.topic()), record.key(), record.value(), [MAY_NOT_RETURN_WARNING]
+        try:
+            pairs: Any = record.headers() or []
+        except (UnicodeDecodeError, SystemError):
+            pairs, warnings = [], [*warnings, UNREADABLE_HEADERS_WARNING]
+        names, headers = [name for name, _value in pairs], to_mapping(pairs)
+        latest = get_latest(headers)
+        diagnosis = diagnose(names, latest, value)
+        position = f"{topic}/{record.partition()}/{record.offset()}"
+        identity, token = position, latest.get(TOKEN_HEADER)
+        message_type = diagnosis.type or get_message_type(latest) or diagnosis.topic or topic
+        if recovery := _read_recovery(latest):
+            # Frameworks copy headers to the records that a consumer writes, and other groups can read the same record.
+            is_same_consumer = diagnosis.group in ("", latest.get(GROUP_HEADER))
+            is_same_record = recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic)
+            if not (is_same_consumer and is_same_record):
+                token = None
+            elif diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
+                identity, message_type = recovery.identity, recovery.type
+
+        headers = {name: each for name, each in headers.items() if name not in _OWN_HEADERS}
+        properties = _build_properties(record, diagnosis, is_recovery=recovery is not None)
+        kept = get_application_headers(headers)
+        if len(order := [name for name in names if name in kept]) > 1:
+            properties["header_order"] = order
+        route = self.update_route(Route(), topic, headers, properties)
+        # A recreated topic repeats the offsets of the old one.
+        occurrence = f"{cursors[topic]['id']} {position} {record.timestamp()[1]}"
+        message = ImportedMessage(
+            body=value or b"",
+            type=message_type,
+            destination=route.destination,
+            route=route,
+            identity=identity,
+            variant=occurrence,
+            token=token if isinstance(token, str) else None,
+            failure_id=occurrence,
+            headers=headers,
+            properties=properties,
+            failure=diagnosis.failure or Failure(message=f"A record without an error was found in {topic}."),
+            reason=SourceReason.DEAD_LETTER_QUEUE,
+            failed_at=_choose_failure_time(record, diagnosis, cursors[topic]),
+            attempts=diagnosis.attempts,
+            stream=None if key is None else f"{diagnosis.topic or topic} {key.hex()}",
+            imported_from=topic,
+            warnings=[*route.warnings, *warnings],
+        )
+        if diagnosis.is_reference:
+            reason = "Its share group did not copy the record's key and value to the dead-letter topic."
+            return replace(message, destination=None, route=None, unrecoverable_reason=reason, warnings=())
+        return message
+
+    def update_route(
+        self,
+        route: Route,
+        dead_letter_queue: str,  # noqa: ARG002 - part of the interface
+        headers: Mapping[str, Any],  # noqa: ARG002
+        properties: Mapping[str, Any],
+    ) -> Route:
+        """Return the route to the destination of the record's consumer. Any producer can write an origin header."""
+        route = route._replace(configured="", doubt="", rules_digest=self.rules_digest)
+        consumer = self._find_consumer(properties)
+        if consumer and consumer.uses_original_topic:
+            doubt = (
+                f'Recovery sends this record to its original topic "{consumer.topic}", so every consumer group gets '
+                "it again. If that topic is compacted, it also replaces any newer value of its key."
+            )
+            route = route._replace(doubt=doubt)
+        return route._replace(configured=consumer.destination) if consumer else route
+
+    def _find_consumer(self, properties: Mapping[str, Any]) -> Consumer | None:
+        """Return the only listed consumer that can have written a dead letter."""
+        topic, group = properties.get("original_topic"), properties.get("consumer_group")
+        matches = {
+            (consumer.group, consumer.destination): consumer
+            for consumer in self.consumers.get(str(properties.get("topic")), ())
+            if group in (None, consumer.group)
+            and (topic in (None, consumer.topic) or (topic == consumer.destination and properties.get("is_recovery")))
+        }
+        return next(iter(matches.values())) if len(matches) == 1 else None
+
+    def _get_group(self, destination: str, properties: Mapping[str, Any]) -> str | None:
+        """Return the consumer group for which a letter is sent to a destination, or None if it may not go there."""
+        if destination in self.replay_groups:
+            return self.replay_groups[destination]
+        consumer = self._find_consumer(properties)
+        return consumer.group if consumer and consumer.destination == destination else None
+
+    def accepts_receipt(self, destination: str, properties: Mapping[str, Any], consumer_group: str) -> bool:
+        return consumer_group == self._get_group(destination, properties)
+
+    def redeliver(self, message: Redelivery) -> None:
+        properties, topic = message.properties, message.destination
+        if (group := self._get_group(topic, properties)) is None:
+            raise Terminal(f'The option "topics" does not list "{topic}" for this letter. Choose another destination.')
+        key = to_bytes(properties.get("key"))
+        recovery = _Recovery(message.identity or "", message.type, topic, _digest_key(key))
+        own = {TOKEN_HEADER: message.token, GROUP_HEADER: group, LETTER_HEADER: json.dumps(recovery)}
+        headers = to_pairs(get_application_headers(message.headers) | own, properties.get("header_order", ()))
+        value = None if properties.get("is_tombstone") and not message.body else message.body
+        try:
+            kafka.get_producer(self.servers, self.client).send(topic, key=key, value=value, headers=headers)
+        except kafka.TopicUnavailable as error:
+            raise Terminal(str(error)) from error
+
+    def close(self) -> None:
+        kafka.close_all()
+
+
+def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: bool) -> dict[str, Any]:
+    key = to_readable(record.key())
+    properties = {
+        "key": key,
+        # Java's IntegerSerializer and LongSerializer write these lengths.
+        "key_number": int.from_bytes(key, signed=True) if isinstance(key, bytes) and len(key) in (4, 8) else None,
+        "is_tombstone": record.value() is None or None,
+        "topic": record.topic(),
+        "partition": record.partition(),
+        "offset": record.offset(),
+        "original_topic": diagnosis.topic or None,
+        "original_partition": diagnosis.partition,
+        "original_offset": diagnosis.offset,
+        "consumer_group": diagnosis.group or None,
+        "is_recovery": is_recovery or None,
+    }
+    return {name: value for name, value in properties.items() if value is not None}
+
+
+def _choose_failure_time(record: "Message", diagnosis: Diagnosis, cursor: TopicCursor) -> datetime:
+    """Return a time after that of the partition's previous record, because runs order a key's letters by it."""
+    now, milliseconds, partition = time.time(), record.timestamp()[1], str(record.partition())
+    seconds = min(milliseconds / 1000, now) if diagnosis.has_failure_time and milliseconds > 0 else now
+    seconds = cursor["failed_at"][partition] = max(seconds, cursor["failed_at"].get(partition, 0) + 0.000_002)
+    return datetime.fromtimestamp(seconds, UTC)
+
+
+def _read_recovery(headers: Mapping[str, Any]) -> _Recovery | None:
+    if isinstance(text := headers.get(LETTER_HEADER), str):
+        with suppress(ValueError, RecursionError):
+            match json.loads(text):
+                case [str(identity), str(message_type), str(topic), str(key_digest)]:
+                    return _Recovery(identity, message_type, topic, key_digest)
+    return None
+
+
+def _digest_key(key: bytes | None) -> str:
+    return "" if key is None else sha256(key).hexdigest()[:16]

@@ -1,0 +1,64 @@
+"""The `topics` option: which consumers write to each dead-letter topic, and where their letters are sent."""
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+_TOPIC_NAME = re.compile(r"[\w.-]{1,249}", re.ASCII)
+
+
+class Consumer(NamedTuple):
+    """A consumer group that reads `topic`, and whose letters go to `destination`."""
+
+    group: str
+    topic: str
+    destination: str
+
+    @property
+    def uses_original_topic(self) -> bool:
+        return self.destination == self.topic
+
+
+def parse_topics(topics: object) -> dict[str, list[Consumer]]:
+    """Return the consumers by dead-letter topic. Raises ValueError for an invalid option."""
+    if not (
+        isinstance(topics, Mapping)
+        and topics
+        and all(_is_topic(name) and isinstance(entries, list | tuple) for name, entries in topics.items())
+    ):
+        raise ValueError('topics must map dead-letter topics to lists of consumers, as in {"orders-dlt": []}.')
+    parsed = {name: list(dict.fromkeys(map(_parse_consumer, entries))) for name, entries in topics.items()}
+
+    consumers = [consumer for entries in parsed.values() for consumer in entries]
+    for consumer in consumers:
+        if consumer.destination in parsed:
+            raise ValueError(f'Letters cannot be sent to "{consumer.destination}", which is a dead-letter topic.')
+        if not consumer.uses_original_topic and any(
+            consumer.destination == other.topic
+            or (consumer.destination == other.destination and consumer.group != other.group)
+            for other in consumers
+        ):
+            raise ValueError(
+                f'The replay topic "{consumer.destination}" is also listed for another group, or as a topic.'
+            )
+    return parsed
+
+
+def _parse_consumer(entry: object) -> Consumer:
+    match entry:
+        case {"group": str(group), "topic": str(topic), **others} if group and _is_topic(topic):
+            replay_topic = others.get("replay_topic")
+            if others == {"use_original_topic": True}:
+                return Consumer(group, topic, topic)
+            if replay_topic == topic:
+                raise ValueError(
+                    f'The replay topic of "{topic}" must be another topic. To send letters to every consumer group '
+                    f'of "{topic}", set use_original_topic instead.'
+                )
+            if len(others) == 1 and _is_topic(replay_topic):
+                return Consumer(group, topic, str(replay_topic))
+    raise ValueError("A consumer in topics needs a group, a topic, and either a replay_topic or use_original_topic.")
+
+
+def _is_topic(name: object) -> bool:
+    return isinstance(name, str) and bool(_TOPIC_NAME.fullmatch(name))

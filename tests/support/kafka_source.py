@@ -1,0 +1,140 @@
+"""A consumer's topics on Kafka, or on librdkafka's mock cluster, which needs no Java."""
+
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager
+from struct import pack
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+from uuid import uuid4
+
+from confluent_kafka import Message, Producer, TopicCollection
+from confluent_kafka.admin import AdminClient
+
+from tests.support.kafka import Broker, read_records
+from tests.support.workers import TIMEOUT
+
+TRACE = (
+    "org.springframework.kafka.listener.ListenerExecutionFailedException: Listener failed\n"
+    "\tat org.springframework.kafka.listener.KafkaMessageListenerContainer.run(KafkaMessageListenerContainer.java:9)\n"
+    "Caused by: shop.CardDeclined: The card was declined\n"
+    "\tat shop.Billing.charge(Billing.java:42)\n"
+)
+Headers = Sequence[tuple[Any, Any]]
+
+
+class MockAdminClient(AdminClient):
+    """The mock cluster has no controller, which `describe_topics` would wait for. Its topics keep their IDs."""
+
+    def describe_topics(self, topics: TopicCollection, **_options: Any) -> dict[str, Future[Any]]:
+        futures = {name: Future() for name in topics.topic_names}
+        for name, future in futures.items():
+            partitions = self.list_topics(name, timeout=TIMEOUT).topics[name].partitions
+            future.set_result(SimpleNamespace(topic_id=name, partitions=partitions.values()))
+        return futures
+
+
+@contextmanager
+def run_mock_cluster() -> Iterator[str]:
+    """Yield the servers of a mock cluster. Its topics have four partitions, and cannot be deleted."""
+    owner = Producer({"test.mock.num.brokers": 1, "log_level": 0})  # The cluster ends with this client.
+    (broker,) = owner.list_topics(timeout=TIMEOUT).brokers.values()
+    with patch("deadletters.connectors.kafka.reader.AdminClient", MockAdminClient):
+        yield f"{broker.host}:{broker.port}"
+
+
+def build_spring_headers(topic: str, group: str = "billing") -> list[tuple[str, Any]]:
+    """Return the headers that Spring's dead-letter recoverer appends."""
+    return [
+        ("kafka_dlt-exception-stacktrace", TRACE),
+        ("kafka_dlt-original-topic", topic),
+        ("kafka_dlt-original-partition", pack(">i", 1)),
+        ("kafka_dlt-original-offset", pack(">q", 7)),
+        ("kafka_dlt-original-consumer-group", group),
+    ]
+
+
+class KafkaSource:
+    """The topics of the group "billing". This class takes Spring's part; `test_kafka_frameworks.py` runs the real one.
+
+    Attributes:
+        topic, dead_letter_topic: The original topic and its dead-letter topic.
+        queue: The replay topic.
+        consumer: The group's entry in the option `topics`.
+    """
+
+    def __init__(self, servers: str, broker: Broker | None = None) -> None:
+        self.servers, self.broker = servers, broker
+        self.producer = Producer({"bootstrap.servers": servers, "partitioner": "murmur2_random", "log_level": 0})
+        self.topic = f"orders-{uuid4().hex[:8]}"
+        self.dead_letter_topic, self.queue = f"{self.topic}-dlt", f"{self.topic}-replay"
+        for name in (self.topic, self.dead_letter_topic, self.queue):
+            self.create_topic(name)
+        self.consumer = {"group": "billing", "topic": self.topic, "replay_topic": self.queue}
+        options = {"servers": servers, "topics": {self.dead_letter_topic: [self.consumer]}}
+        self.config = {"BACKEND": "deadletters.connectors.kafka.KafkaConnector", "OPTIONS": options}
+        self.invalid_options: list[dict[str, Any]] = [{"client": {"sasl.pasword": "hunter2"}}]
+        if broker:
+            wrong_password = broker.secure_options | {"sasl.password": "hunter2"}
+            self.invalid_options += [
+                {"topics": {f"{self.topic}-missing": []}},
+                {"servers": broker.secure_servers, "client": wrong_password},
+                {"servers": "127.0.0.1:1"},
+            ]
+        self._taken: set[tuple[Any, ...]] = set()
+
+    def create_topic(self, name: str, **config: str) -> None:
+        if self.broker:
+            self.broker.create_topic(name, 4, config)
+        else:
+            self.producer.list_topics(name, timeout=TIMEOUT)
+
+    def write(self, value: bytes | None, key: bytes | None = None, headers: Headers = (), **options: Any) -> None:
+        """Write a record to the dead-letter topic, with exactly these headers."""
+        errors = []
+        self.producer.produce(
+            self.dead_letter_topic,
+            value,
+            key,
+            headers=list(headers),
+            on_delivery=lambda error, _record: errors.append(error),
+            **options,
+        )
+        self.producer.flush(TIMEOUT)
+        assert errors == [None]
+
+    def fail(self, value: bytes | None, key: bytes | None = None, headers: Headers = (), **options: Any) -> None:
+        """Dead-letter a record of the original topic."""
+        self.write(value, key, [*headers, *build_spring_headers(self.topic)], **options)
+
+    def add_failures(self, count: int) -> list[bytes]:
+        bodies = [b"\xff\x00%d" % n if n % 2 else b'{"z": %d,  "a": 1.50}' % n for n in range(count)]
+        for number, body in enumerate(bodies):
+            self.fail(body, b"order-%d" % number)
+        return bodies
+
+    def fail_redelivered(self) -> None:
+        for record in self.consume():
+            self.write(record.value(), record.key(), [*record.headers(), *build_spring_headers(self.queue)])
+
+    def remove_work_queue(self) -> None:
+        assert self.broker
+        self.broker.delete_topic(self.queue)
+
+    def count_unacknowledged(self) -> int:
+        return 0  # The connector keeps its offsets in our database.
+
+    def take_redelivered(self) -> list[bytes]:
+        return [record.value() for record in self.consume()]
+
+    def consume(self, topic: str = "") -> list[Message]:
+        """Return the new records of a topic, by default the replay topic."""
+        records = read_records(self.servers, topic or self.queue)
+        by_position = {(record.topic(), record.partition(), record.offset()): record for record in records}
+        new = [record for position, record in by_position.items() if position not in self._taken]
+        self._taken.update(by_position)
+        return new
+
+    def close(self) -> None:
+        del self.producer

@@ -1,0 +1,276 @@
+"""The Kafka connector and transport on librdkafka's mock cluster. `test_kafka_broker.py` needs a real broker."""
+
+import json
+from io import BytesIO
+
+import fastavro
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+
+from deadletters.connectors.receipts import confirm_recovery
+from deadletters.connectors.registry import get_connector
+from deadletters.models import ConnectorState, DeadLetter, OperatorAction, RecoveryStatus
+from deadletters.payloads.letters import mask_letter, with_contents
+from queues import publish
+from queues.models import OutboxMessage
+from tests.support import shell
+from tests.support.api import APIClient
+from tests.support.connectors import import_from_source, recover_all, recover_and_drain
+from tests.support.draining import drain
+from tests.support.host_project import read_guide_block
+from tests.support.kafka_source import TRACE, build_spring_headers
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+@pytest.fixture
+def source(kafka_mock):
+    return kafka_mock
+
+
+@pytest.fixture
+def list_consumers(source, connect):
+    return lambda *consumers: connect(source, topics={source.dead_letter_topic: consumers})
+
+
+def build_original_consumer(source, group="billing"):
+    return {"group": group, "topic": source.topic, "use_original_topic": True}
+
+
+def get_view(letter):
+    return mask_letter(with_contents(DeadLetter.objects.all()).get(pk=letter.pk))
+
+
+def list_warning_codes(letter):
+    return sorted(warning.code for warning in letter.get_warning_details())
+
+
+def get_application_headers(record):
+    return [(name, value) for name, value in record.headers() if not name.startswith("deadletters-")]
+
+
+def test_letter_has_the_error_a_readable_key_and_text_headers(source, settings):
+    rules = [{"subject": "order", "id": "properties.key || properties.key_number"}]
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "SUBJECT_RULES": rules}
+    source.fail(b"{}", "ordré-1".encode(), [("tenant", b"acme"), ("authorization", b"hunter2")], partition=0)
+    source.fail(b"{}", (42).to_bytes(8), partition=0)
+
+    text, number = import_from_source()
+
+    assert (text.error_class, text.message_type, text.destination) == ("shop.CardDeclined", source.topic, source.queue)
+    assert [letter.subjects.get().id for letter in (text, number)] == ["ordré-1", "42"]
+    assert get_view(text).headers["tenant"] == "acme"
+    assert "hunter2" not in get_view(text).metadata.text
+    assert list_warning_codes(text) == ["may_not_return"]
+
+
+@pytest.mark.parametrize(("key", "value"), [(b"\xff\x00", None), (None, b""), (b"", b"\x00")])
+def test_recovery_keeps_the_key_the_value_and_the_applications_headers(source, lea, key, value):
+    headers = [("z", b"1"), ("a", None), ("z", b"\xff"), ("$bytes", b""), ("nul", b"\x00"), ("é", "é".encode())]
+    source.fail(value, key, [*headers, ("retry_topic-attempts", b"\x03")])
+    (letter,) = import_from_source()
+
+    recover_and_drain(letter, lea)
+
+    (record,) = source.consume()
+    assert (record.key(), record.value(), get_application_headers(record)) == (key, value, headers)
+    assert source.consume(source.topic) == []
+
+
+def test_letters_of_a_key_keep_their_order_after_the_first_has_failed_again(source, lea):
+    bodies = [b"%d" % number for number in range(4)]
+    for body, timestamp in zip(bodies, (1_700_000_000_000, 1_600_000_000_000, 2**45, 1), strict=True):
+        source.fail(body, b"order-1", timestamp=timestamp)
+    recover_and_drain(import_from_source()[0], lea)
+    source.fail_redelivered()
+    import_from_source()
+
+    recover_all(lea)
+    drain("wh_outbox")
+
+    assert source.take_redelivered() == bodies
+
+
+def test_second_failure_with_other_bytes_reopens_the_letter(source, lea):
+    source.fail(b'{"id": 4}', b"k")
+    recover_and_drain(import_from_source()[0], lea)
+    (record,) = source.consume()
+
+    source.write(
+        b'{"id":4}', b"k", [*record.headers(), ("__TypeId__", "shop.Order"), *build_spring_headers(source.queue)]
+    )
+
+    (letter,) = import_from_source()
+    assert (letter.recovery_status, letter.occurrence_count) == (RecoveryStatus.PENDING, 2)
+
+
+@pytest.mark.parametrize("difference", ["topic", "group", "key"])
+def test_other_record_with_copied_headers_gets_its_own_letter(source, lea, difference):
+    source.fail(b"{}", b"k")
+    recover_and_drain(import_from_source()[0], lea)
+    (record,) = source.consume()
+    facts = {"topic": source.queue, "group": "billing", "key": "k", difference: "other"}
+
+    source.write(b"{}", facts["key"].encode(), record.headers() + build_spring_headers(facts["topic"], facts["group"]))
+
+    assert [letter.recovery_status for letter in import_from_source()] == [
+        RecoveryStatus.REDELIVERED,
+        RecoveryStatus.PENDING,
+    ]
+
+
+def test_shared_dead_letter_topic_sends_each_letter_to_its_own_group(source, list_consumers):
+    list_consumers(source.consumer, {"group": "audit", "topic": source.topic, "replay_topic": "audit-replay"})
+    for group in ("billing", "audit", "unlisted", ""):
+        source.write(b"{}", b"k", build_spring_headers(source.topic, group))
+
+    assert [letter.destination for letter in import_from_source()] == [source.queue, "audit-replay", None, None]
+
+
+def test_forged_origin_reaches_no_unlisted_topic(source, list_consumers, lea):
+    connector = list_consumers(build_original_consumer(source))
+    source.write(b"{}", headers=build_spring_headers("payments"))
+    (letter,) = import_from_source()
+    assert (letter.destination, list(connector.list_queues())) == (None, [])
+
+    DeadLetter.objects.update(destination="payments", origin=letter.origin | {"route": {"chosen": "payments"}})
+    recover_and_drain(letter, lea)
+
+    assert (letter.recovery_status, "payments" in letter.refusal) == (RecoveryStatus.HELD, True)
+
+
+def test_changed_consumers_change_the_destination_and_the_warning_of_existing_letters(source, list_consumers):
+    source.fail(b"{}")
+    states = []
+    for consumers in ([], [build_original_consumer(source)], [source.consumer], []):
+        list_consumers(*consumers)
+        (letter,) = import_from_source()
+        states.append((letter.destination, "route" in list_warning_codes(letter)))
+
+    assert states == [(None, False), (source.topic, True), (source.queue, False), (None, False)]
+
+
+@pytest.mark.parametrize("uses_original_topic", [False, True])
+def test_only_the_receipt_of_the_letters_own_group_counts(source, list_consumers, lea, uses_original_topic):
+    if uses_original_topic:
+        list_consumers(build_original_consumer(source), build_original_consumer(source, "audit"))
+    source.fail(b"{}")
+    letter = recover_and_drain(import_from_source()[0], lea)
+    headers = dict(source.consume(letter.destination)[0].headers())
+    api, token = APIClient("Reporters"), headers["deadletters-token"].decode()
+
+    for receipt in ({}, {"consumer_group": "audit"}):
+        assert api.post("receipts/", {"token": token, **receipt}).status_code == 409
+        assert confirm_recovery(token, **receipt) is None
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.REDELIVERED
+
+    group = headers["deadletters-consumer-group"].decode()
+    assert (group, api.post("receipts/", {"token": token, "consumer_group": group}).status_code) == ("billing", 200)
+    assert DeadLetter.objects.get().recovery_status == RecoveryStatus.RECOVERED
+
+
+def test_malformed_headers_still_give_letters(source):
+    names = [
+        *(name for name, _value in build_spring_headers("")),
+        *("__connect.errors.topic", "__connect.errors.offset", "__streams.errors.topic", "__dlq.errors.topic"),
+        *("x-original-topic", "x-exception-stacktrace", "retry_topic-attempts", "__TypeId__", "ce_type"),
+        *("deadletters-token", "deadletters-letter", "deadletters-consumer-group"),
+    ]
+    values = [None, b"", b"\xff" * 8, b"\x00", b"9" * 5_000, b"[" * 5_000, b'["\\ud800", "\\u0000", "", ""]']
+    for value in values:
+        source.write(b"{}", headers=[(name, value) for name in names])
+        source.write(b"{}", headers=[(name, value) for name in reversed(names)])
+    source.write(b"{}", headers=[(b"\xff", b"x")])
+
+    letters = import_from_source()
+
+    assert [bytes(letter.envelope_raw) for letter in letters] == [b"{}"] * (2 * len(values) + 1)
+
+
+def test_cloud_stream_and_share_group_records_are_read(source):
+    source.write(b"{}", b"k", [("x-original-topic", source.topic), ("x-exception-stacktrace", TRACE)], partition=0)
+    source.write(None, None, [("__dlq.errors.topic", source.topic), ("__dlq.errors.group", "billing")], partition=0)
+
+    cloud_stream, share_group = import_from_source()
+
+    assert (cloud_stream.error_class, cloud_stream.destination) == ("shop.CardDeclined", source.queue)
+    assert not share_group.is_routable
+
+
+def test_lost_cursor_repeats_no_letter(source):
+    source.add_failures(3)
+    import_from_source()
+
+    ConnectorState.objects.update(cursor=None)
+
+    assert [letter.occurrence_count for letter in import_from_source()] == [1, 1, 1]
+
+
+def test_dry_run_shows_a_few_masked_records_and_stores_nothing(source):
+    for _ in range(6):
+        source.fail(b'{"password": "hunter2", "total": 9}', b"order-1", [("api_key", b"hunter2")])
+
+    text, result = shell.run("import", "source", "--dry-run"), shell.run("import", "source", "--dry-run", "--json")
+
+    rows = shell.parse_json_lines(result)
+    assert [(row["destination"], row["payload"]["total"]) for row in rows] == [(source.queue, 9)] * 5
+    assert (text.code, "CardDeclined" in text.out, "hunter2" in text.out + result.out) == (0, True, False)
+    assert not any(model.objects.exists() for model in (DeadLetter, ConnectorState, OperatorAction))
+    assert len(import_from_source()) == 6
+
+
+def test_dry_run_is_refused_if_reading_can_change_the_source(celery):
+    assert shell.run("import", "source", "--dry-run").code == 2
+
+
+@pytest.mark.parametrize(
+    "topics",
+    [
+        ["orders-dlt"],
+        {},
+        {"orders dlt": []},
+        {"dlt": [{"group": "a", "topic": "orders"}]},
+        {"dlt": [{"topic": "orders", "replay_topic": "replay"}]},
+        {"dlt": [{"group": "a", "topic": "orders", "replay_topic": "orders"}]},
+        {"dlt": [{"group": "a", "topic": "orders", "replay_topic": "dlt"}]},
+        {"dlt": [{"group": "a", "topic": "orders", "replay_topic": "replay", "use_original_topic": True}]},
+        {"dlt": [{"group": group, "topic": "orders", "replay_topic": "replay"} for group in "ab"]},
+        {"dlt": [{"group": "a", "topic": topic, "replay_topic": other} for topic, other in ("xy", "yz")]},
+    ],
+)
+def test_unsafe_or_invalid_topics_are_refused(settings, topics):
+    config = {"BACKEND": "deadletters.connectors.kafka.KafkaConnector", "OPTIONS": {"servers": "a", "topics": topics}}
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {"source": config}}
+
+    with pytest.raises(ImproperlyConfigured, match="topic"):
+        get_connector("source")
+
+
+def test_guides_avro_decoder_shows_a_masked_value(source, settings, tmp_path, monkeypatch):
+    fields = [{"name": "order_id", "type": "long"}, {"name": "password", "type": "string"}]
+    schema, value = {"type": "record", "name": "Order", "fields": fields}, BytesIO()
+    fastavro.schemaless_writer(value, schema, {"order_id": 42, "password": "hunter2"})
+    (tmp_path / "schemas").mkdir()
+    (tmp_path / "schemas" / "7.avsc").write_text(json.dumps(schema))
+    (tmp_path / "guide_avro.py").write_text(read_guide_block("shop/avro.py", "kafka.md"))
+    monkeypatch.syspath_prepend(tmp_path)
+    decoders = [{"decoder": "guide_avro.decode_avro", "source": "source"}]
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "DECODERS": decoders}
+    source.fail(b"\0\0\0\0\7" + value.getvalue())
+
+    payload = get_view(import_from_source()[0]).payload
+
+    assert (json.loads(payload.text)["order_id"], "hunter2" in payload.text) == (42, False)
+
+
+def test_outbox_publishes_cloudevents_with_the_stream_as_the_key(source, settings):
+    route = {"transport": "kafka", "servers": source.servers, "topic": source.topic}
+    settings.QUEUES = {**settings.QUEUES, "ROUTES": {"warehouse": route}}
+    ids = [publish("shop.Paid", number, destination="warehouse", stream="order-1").message_id for number in range(3)]
+
+    drain("wh_outbox")
+
+    records = source.consume(source.topic)
+    assert [(record.key(), record.value()) for record in records] == [(b"order-1", b"%d" % n) for n in range(3)]
+    assert [dict(record.headers())["ce_id"].decode() for record in records] == list(map(str, ids))
+    assert not OutboxMessage.objects.exists()
