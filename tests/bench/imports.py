@@ -108,7 +108,7 @@ def fill_queue(url: str, count: int) -> None:
 
 
 def build_spring_headers(number: int) -> dict[str, bytes | str]:
-    """Return the headers of Spring's dead-letter recoverer. The stack trace has about 4 KB."""
+    """Return the headers of Spring's dead-letter recoverer. The stack trace has about 3 KB."""
     class_name, message, frame = _CAUSES[number % len(_CAUSES)]
     message = message.format(number)
     container = [f"{_CONTAINER}.{name}(KafkaMessageListenerContainer.java:2874)" for name in _CONTAINER_METHODS]
