@@ -3,6 +3,9 @@ FROM python:3.13-slim AS build
 WORKDIR /src
 COPY requirements-run.lock .
 RUN python -m venv /opt/venv && /opt/venv/bin/pip install --no-cache-dir --require-hashes -r requirements-run.lock
+# Further packages, such as the clients of Kafka and SQS: --build-arg EXTRA_PACKAGES="confluent-kafka boto3"
+ARG EXTRA_PACKAGES=""
+RUN if [ -n "$EXTRA_PACKAGES" ]; then /opt/venv/bin/pip install --no-cache-dir $EXTRA_PACKAGES; fi
 COPY . .
 RUN /opt/venv/bin/pip install --no-cache-dir --no-deps --no-build-isolation --no-index .
 

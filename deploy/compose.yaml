@@ -5,6 +5,8 @@ x-deadletters: &deadletters
   build:
     context: ..
     dockerfile: deploy/Dockerfile
+    args:
+      EXTRA_PACKAGES: ${EXTRA_PACKAGES:-}
   init: true
   restart: unless-stopped
   env_file: .env
