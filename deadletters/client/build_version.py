@@ -4,13 +4,13 @@ import hashlib
 import subprocess
 from pathlib import Path
 
-LAST_RELEASE = "0.2.0"
+LAST_RELEASE = "0.3.0"
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = ("pyproject.toml", "deadletters/**/*", "queues/**/*", "static/**/*", "templates/**/*")
 
 
 def compute_version() -> str:
-    """Return a version such as "0.2.0.post1798331876+h3f9a0c1d".
+    """Return a version such as "0.3.0.post1798331876+h3f9a0c1d".
 
     The time of the commit orders the versions. The digest of the source files tells them apart, even without Git.
     """

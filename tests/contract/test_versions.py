@@ -47,7 +47,7 @@ def test_later_commit_has_a_higher_version_even_in_a_shallow_clone(source, tmp_p
     commit(source, 2031)
     subprocess.run(["git", "clone", "-q", "--depth=1", source.as_uri(), tmp_path / "clone"], check=True)
 
-    assert Version("0.2.0") < older < get_version(source) == get_version(tmp_path / "clone")
+    assert Version("0.3.0") < older < get_version(source) == get_version(tmp_path / "clone")
 
 
 @pytest.mark.parametrize("name", [MODULE, "queues/a.sql", "static/a.js", "templates/a.html", "pyproject.toml"])
@@ -58,7 +58,7 @@ def test_version_follows_the_files_without_git(source, name, monkeypatch):
 
     (source / name).write_text("changed")
 
-    assert Version("0.2.0") < get_version(source) != older
+    assert Version("0.3.0") < get_version(source) != older
 
 
 @pytest.mark.slow
