@@ -13,7 +13,8 @@ from deadletters.common.stack_traces.base import ParsedException, parse_exceptio
 MAX_FRAMES = 10
 """Application frames used per exception, counted from the innermost."""
 
-HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):")
+# With an optional prefix instead of two alternatives, a search could not skip ahead to the first letter.
+HEADER = re.compile(r"Traceback \(most recent call last\):|Exception Group Traceback \(most recent call last\):")
 _FRAME = re.compile(r'\s+File "(?P<file>[^"]*)", line \d+, in (?P<function>.+)')
 _FILE_LINE = re.compile(r'\s*File "[^"]*", line \d+')
 _LOG_LEVEL = re.compile(r"(?:ERROR|CRITICAL|WARNING):")
