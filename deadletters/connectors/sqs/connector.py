@@ -316,7 +316,8 @@ def _convert(
             message=f"The message was moved to the dead-letter queue {queue}.",
             detail={CUSTOM_KEY: f"sqs {destination or queue}"},
         )
-    properties = {**system, "MessageAttributeTypes": {name: item["DataType"] for name, item in attributes.items()}}
+    types = {name: item["DataType"] for name, item in attributes.items()}
+    properties: dict[str, Any] = {**system, "MessageAttributeTypes": types}
     if contents.wrapper:
         properties[envelopes.WRAPPER] = contents.wrapper
     imported = ImportedMessage(

@@ -114,16 +114,16 @@ def pack(message: Redelivery) -> tuple[bytes, dict[str, Any]]:
         if contents.unrecoverable_reason:
             raise Terminal(contents.unrecoverable_reason)
         body, headers, wrapper = contents.body, contents.headers, contents.wrapper
-    headers = {name: value for name, value in remove_failure_headers(headers).items() if name != TOKEN_HEADER}
+    kept = {name: value for name, value in remove_failure_headers(headers).items() if name != TOKEN_HEADER}
 
     if wrapper.get("format") == "dramatiq" and (actor_message := dramatiq.parse_message(body)):
-        return b64encode(actor_message.restart(message.token)), headers
+        return b64encode(actor_message.restart(message.token)), kept
     if wrapper.get("format") == "nservicebus":
-        body, headers = _pack_nservicebus(message, body, headers, wrapper)
+        body, kept = _pack_nservicebus(message, body, kept, wrapper)
     # PostgreSQL can reorder an edit's keys after the edit was checked, and so change how it decodes.
     if message.is_edited and dramatiq.is_encoded_message(body):
         raise Terminal("The edited payload would be read as a Dramatiq message.")
-    return body, headers
+    return body, kept
 
 
 def _pack_nservicebus(
