@@ -1,6 +1,7 @@
 """Fixtures that drive Chromium against a live server. Any script error or CSP violation fails the test."""
 
 import os
+import socket
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -10,8 +11,11 @@ from django.db import connections
 from django.test import override_settings
 from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
-from tests.support.factories import create_user
+from tests.support.factories import PASSWORD, create_user
+from tests.support.host_project import TIMEOUT_SECONDS, HostProject
+from tests.support.launcher import get_free_port
 from tests.support.programs import require_program
+from tests.support.workers import eventually
 
 FLAGS = ["--disable-dev-shm-usage", "--disable-gpu", "--disable-background-networking"]
 WAIT_MS = 15_000
@@ -73,6 +77,36 @@ def open_page(chromium: Browser, live_server) -> Iterator[Callable[..., Page]]:
     for context in contexts:
         context.close()
     assert errors == []
+
+
+@pytest.fixture
+def host_page(host: HostProject, chromium: Browser) -> Iterator[Page]:
+    """A page of the development server of the module's `host` project, on which a Lead has signed in."""
+    port = get_free_port()
+    server = host.start("django", "runserver", "--noreload", str(port))
+    host.evaluate(
+        f"""
+        from django.contrib.auth.models import Group, User
+        lead = User.objects.create_user("lea", password={PASSWORD!r}, is_staff=True)
+        lead.groups.add(Group.objects.get(name="Deadletters Leads"))
+        """
+    )
+
+    def is_listening():
+        assert server.poll() is None
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", port)) == 0
+
+    eventually(is_listening, "the server listens")
+    with chromium.new_context(base_url=f"http://127.0.0.1:{port}") as context:
+        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
+        page = context.new_page()
+        page.goto("/dead-letters/")
+        page.get_by_label("Username").fill("lea")
+        page.get_by_label("Password").fill(PASSWORD)
+        page.get_by_role("button", name="Log in").click()
+        page.wait_for_url("/dead-letters/")
+        yield page
 
 
 def _is_unexpected_error(message) -> bool:

@@ -1,17 +1,14 @@
 """A developer takes a failed Celery task in a new project from its letter to a fix, and writes no other code."""
 
 import shlex
-import socket
 import subprocess
 from collections.abc import Iterator
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import expect
 
 from deadletters.models import RecoveryStatus
-from tests.support.factories import PASSWORD
 from tests.support.host_project import PYTHON, TIMEOUT_SECONDS, HostProject, create_host_project, read_guide_block
-from tests.support.launcher import get_free_port
 from tests.support.workers import eventually
 
 REGRESSION_TEST = """
@@ -33,38 +30,9 @@ def host(tmp_path) -> Iterator[HostProject]:
         yield host
 
 
-@pytest.fixture
-def page(host, chromium) -> Iterator[Page]:
-    """A page of the project's development server, on which a Lead has signed in."""
-    port = get_free_port()
-    server = host.start("django", "runserver", "--noreload", str(port))
-    host.evaluate(
-        f"""
-        from django.contrib.auth.models import Group, User
-        lead = User.objects.create_user("lea", password={PASSWORD!r}, is_staff=True)
-        lead.groups.add(Group.objects.get(name="Deadletters Leads"))
-        """
-    )
-
-    def is_listening():
-        assert server.poll() is None
-        with socket.socket() as client:
-            return client.connect_ex(("127.0.0.1", port)) == 0
-
-    eventually(is_listening, "the server listens")
-    with chromium.new_context(base_url=f"http://127.0.0.1:{port}") as context:
-        context.set_default_timeout(TIMEOUT_SECONDS * 1000)
-        page = context.new_page()
-        page.goto("/dead-letters/")
-        page.get_by_label("Username").fill("lea")
-        page.get_by_label("Password").fill(PASSWORD)
-        page.get_by_role("button", name="Log in").click()
-        page.wait_for_url("/dead-letters/")
-        yield page
-
-
 @pytest.mark.slow
-def test_task_gets_a_subject_and_is_debugged_tested_fixed_and_recovered(host, page):
+def test_task_gets_a_subject_and_is_debugged_tested_fixed_and_recovered(host, host_page):
+    page = host_page
     host.start_worker_and_beat()
     worker = host.start("celery", "-A", "mysite", "worker", "--hostname", "shop")
     host.evaluate("from shop.tasks import charge_order; charge_order.delay(42, 'NOK')")
