@@ -73,7 +73,8 @@ class ImportedMessage:
         destination: Where `Connector.redeliver` sends the message, usually a queue name. If it is None, an operator
             must choose one, unless `unrecoverable_reason` says why the message can never be sent.
         route: Only for the built-in brokers, whose `destination` is not always the queue where the message failed.
-        consumer_queue: The name by which a Celery worker knows `destination`, if that is different.
+        consumer_queue: The consumer's own name for the queue where the message failed, if that is not `destination`.
+            It replaces `destination` when a later failure is compared with the letter.
         identity: The source's own id for the message, such as a task id. A later failure with the same identity, type,
             destination and body reopens the letter. Never derive it from the content. Without it, every import creates
             a letter.

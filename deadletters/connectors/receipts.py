@@ -106,12 +106,14 @@ def confirm_recovery(token: str | bytes | None, *, consumer_group: str = "") -> 
 
 def is_intended_consumer(token: IssuedToken, consumer_group: str) -> bool:
     """Return whether the letter's connector accepts a receipt from this consumer group."""
-    if (connector := get_connectors().get(token.source)) is None:
+    if token.source == OUTBOX:
         return True
     letter = DeadLetter.objects.filter(pk=token.dead_letter_id).only("destination", "metadata").first()
     if letter is None:
         return False
     properties = typed_json.decode(json.loads(letter.metadata).get("properties", {}))
+    if (connector := get_connectors().get(token.source)) is None:  # A consumer's process may lack the setting.
+        return bool(properties.get("consumer_group", consumer_group) == consumer_group)
     return connector.accepts_receipt(letter.destination or "", properties, consumer_group)
 
 

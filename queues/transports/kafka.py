@@ -24,7 +24,7 @@ try:
 except ImportError as error:
     raise ImportError("Kafka needs confluent-kafka. Install it, or the `kafka` extra.") from error
 
-TRUST_SECONDS = 1
+TOPIC_CHECK_SECONDS = 1
 """For this long after a confirmation, the topic's metadata is not requested again."""
 POLL_SECONDS = 0.05
 REPORT_SECONDS = 3
@@ -112,7 +112,7 @@ class Producer:
             Unpublishable: The record is too large, or is invalid for the topic.
             PublishUnconfirmed: Kafka may have the record.
         """
-        if time.monotonic() > self._confirmed_at.get(topic, -TRUST_SECONDS) + TRUST_SECONDS:
+        if time.monotonic() > self._confirmed_at.get(topic, -TOPIC_CHECK_SECONDS) + TOPIC_CHECK_SECONDS:
             self._check_topic(topic)
         reports: list[KafkaError | None] = []
         try:
@@ -129,8 +129,9 @@ class Producer:
             with self._poll_lock, suppress(KafkaException):  # A fatal error also ends each waiting record.
                 if not reports:  # Another thread's poll may have served this record's callback.
                     self._client.poll(POLL_SECONDS)
-        if report := reports[0] if reports else KafkaError(KafkaError._MSG_TIMED_OUT):
-            raise self._convert_error(topic, report, default=PublishUnconfirmed)
+        failure = reports[0] if reports else KafkaError(KafkaError._MSG_TIMED_OUT)
+        if failure is not None:
+            raise self._convert_error(topic, failure, default=PublishUnconfirmed)
         self._confirmed_at[topic], self._errors.latest = time.monotonic(), None
 
     def _check_topic(self, topic: str) -> None:

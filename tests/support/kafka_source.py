@@ -1,5 +1,6 @@
 """A consumer's topics on Kafka, or on librdkafka's mock cluster, which needs no Java."""
 
+import socket
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
@@ -103,6 +104,22 @@ class KafkaSource:
         )
         self.producer.flush(TIMEOUT)
         assert errors == [None]
+
+    def write_with_header_name(self, name: bytes) -> None:
+        """Write a record by Produce version 3, because clients send only valid names. The mock checks no checksum."""
+
+        def sized(data: bytes) -> bytes:
+            return bytes([2 * len(data)]) + data  # A zigzag varint below 64.
+
+        record = sized(b"\0\0\0\1" + sized(b"{}") + b"\2" + sized(name) + sized(b"x"))
+        content = pack(">ibIhiqqqhii", -1, 2, 0, 0, 0, 0, 0, -1, -1, -1, 1) + record
+        batch, topic = pack(">qi", 0, len(content)) + content, self.dead_letter_topic.encode()
+        request = pack(">hhihhhiih", 0, 3, 1, -1, -1, 1, 1000, 1, len(topic)) + topic
+        request += pack(">iii", 1, 0, len(batch)) + batch
+        host, port = self.servers.split(":")
+        with socket.create_connection((host, int(port)), TIMEOUT) as connection:
+            connection.sendall(pack(">i", len(request)) + request)
+            assert connection.recv(1000)
 
     def fail(self, value: bytes | None, key: bytes | None = None, headers: Headers = (), **options: Any) -> None:
         """Dead-letter a record of the original topic."""

@@ -239,7 +239,9 @@ def peek(connector: Connector, count: int) -> tuple[list[ImportedMessage], list[
                 if len(messages) >= count:
                     break
     except ConnectorError as error:
-        raise ConnectorError(_clean(str(error))) from error
+        if not messages:
+            raise ConnectorError(_clean(str(error))) from error
+        warnings.append(_clean(str(error)))  # It concerns another part of the source.
     return messages[:count], list(dict.fromkeys(warnings))
 
 

@@ -88,11 +88,11 @@ class Arrival(NamedTuple):
     @classmethod
     def build(cls, message: ImportedMessage, token: IssuedToken | None, kind: SourceKind) -> Self:
         side = Side.WORKER if kind.is_worker else None
-        key, queue, body = message.identity, message.destination, message.body
+        key, queue, body = message.identity, message.consumer_queue or message.destination, message.body
         if broker_task := identify_broker_task(message, kind):
             # It gets the keys that the worker's report of the same task has.
             task_name, key = broker_task
-            queue, body = message.consumer_queue or queue, decompress(message.headers, body)
+            body = decompress(message.headers, body)
             message = replace(message, type=task_name, message_format=CELERY_FORMAT)
             side = Side.BROKER if kind.is_trusted else None  # A broker's letter takes the reports of other sources.
         task = None

@@ -7,18 +7,21 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from hashlib import sha256
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from deadletters.common.failures.failure import Failure
 from deadletters.common.failures.reasons import FailureReason, SourceReason
 from deadletters.common.failures.warnings import LetterWarning, WarningCode
+from deadletters.common.tokens import parse_token
 from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, ImportedMessage, Redelivery
 from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.frameworks import get_message_type
-from deadletters.connectors.kafka.consumers import Consumer, parse_topics
+from deadletters.connectors.kafka.consumers import ListedConsumer, parse_topics
 from deadletters.connectors.kafka.headers import (
     Diagnosis,
+    Pairs,
     diagnose,
     get_application_headers,
     get_latest,
@@ -28,6 +31,7 @@ from deadletters.connectors.kafka.headers import (
     to_readable,
 )
 from deadletters.connectors.kafka.reader import Reader, TopicCursor
+from deadletters.connectors.receipts import find_tokens
 from deadletters.core.digests import get_digest
 from queues.core.outcomes import Terminal
 from queues.transports import kafka
@@ -46,6 +50,11 @@ _OWN_HEADERS = (TOKEN_HEADER, GROUP_HEADER, LETTER_HEADER)
 MAY_NOT_RETURN_WARNING = LetterWarning(
     WarningCode.MAY_NOT_RETURN,
     "If this record fails again, it returns only if its consumer sends it to an imported dead-letter topic.",
+)
+UNKNOWN_RECOVERY_WARNING = LetterWarning(
+    WarningCode.HAS_COPY,
+    "This record is a recovery of a letter that was purged, or was restored from an earlier backup. If that letter "
+    "still exists, recover only one of the two.",
 )
 UNREADABLE_HEADERS_WARNING = LetterWarning(
     WarningCode.OTHER, "The name of a header is not valid UTF-8, so no header could be read. Recovery sends none."
@@ -114,36 +123,35 @@ class KafkaConnector(BrokerConnector):
         with closing(reader.read(BATCH_SIZE)) as batches:
             for records in batches:
                 messages = [self._convert(record, reader.topics) for record in records]
-                yield Batch(messages=messages, cursor=reader.cursor, warnings=list(reader.warnings))
-        yield Batch(cursor=reader.cursor, warnings=list(reader.warnings), is_incomplete=reader.has_open_transaction)
+                yield Batch(messages=_warn_of_copies(messages), cursor=reader.cursor, warnings=reader.warnings)
+        yield Batch(cursor=reader.cursor, warnings=reader.warnings, is_incomplete=reader.has_open_transaction)
         if reader.errors:  # They did not stop the import of the other topics.
             raise ConnectorError(" ".join(reader.errors))
 
     def _open_reader(self, cursor: Any) -> Reader:
         reader = Reader(kafka.build_config(self.servers, self.client), cursor)
-        reader.find_pending(self.queues)
+        destinations = {consumer.destination for consumers in self.consumers.values() for consumer in consumers}
+        reader.find_pending(self.queues, destinations)
         return reader
 
     def _convert(self, record: "Message", cursors: Mapping[str, TopicCursor]) -> ImportedMessage:
         topic, key, value, warnings = str(record.topic()), record.key(), record.value(), [MAY_NOT_RETURN_WARNING]
-        try:
-            pairs: Any = record.headers() or []
-        except (UnicodeDecodeError, SystemError):
+        if (pairs := _read_headers(record)) is None:
             pairs, warnings = [], [*warnings, UNREADABLE_HEADERS_WARNING]
         names, headers = [name for name, _value in pairs], to_mapping(pairs)
         latest = get_latest(headers)
         diagnosis = diagnose(names, latest, value)
         position = f"{topic}/{record.partition()}/{record.offset()}"
-        identity, token = position, latest.get(TOKEN_HEADER)
+        identity, token = position, None
         message_type = diagnosis.type or get_message_type(latest) or diagnosis.topic or topic
         if recovery := _read_recovery(latest):
             # Frameworks copy headers to the records that a consumer writes, and other groups can read the same record.
             is_same_consumer = diagnosis.group in ("", latest.get(GROUP_HEADER))
             is_same_record = recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic)
-            if not (is_same_consumer and is_same_record):
-                token = None
-            elif diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
-                identity, message_type = recovery.identity, recovery.type
+            if is_same_consumer and is_same_record:
+                token = latest.get(TOKEN_HEADER)
+                if diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
+                    identity, message_type = recovery.identity, recovery.type
 
         headers = {name: each for name, each in headers.items() if name not in _OWN_HEADERS}
         properties = _build_properties(record, diagnosis, is_recovery=recovery is not None)
@@ -158,6 +166,7 @@ class KafkaConnector(BrokerConnector):
             type=message_type,
             destination=route.destination,
             route=route,
+            consumer_queue=diagnosis.topic or topic,
             identity=identity,
             variant=occurrence,
             token=token if isinstance(token, str) else None,
@@ -195,7 +204,7 @@ class KafkaConnector(BrokerConnector):
             route = route._replace(doubt=doubt)
         return route._replace(configured=consumer.destination) if consumer else route
 
-    def _find_consumer(self, properties: Mapping[str, Any]) -> Consumer | None:
+    def _find_consumer(self, properties: Mapping[str, Any]) -> ListedConsumer | None:
         """Return the only listed consumer that can have written a dead letter."""
         topic, group = properties.get("original_topic"), properties.get("consumer_group")
         matches = {
@@ -208,18 +217,18 @@ class KafkaConnector(BrokerConnector):
 
     def _get_group(self, destination: str, properties: Mapping[str, Any]) -> str | None:
         """Return the consumer group for which a letter is sent to a destination, or None if it may not go there."""
-        if destination in self.replay_groups:
-            return self.replay_groups[destination]
+        if group := self.replay_groups.get(destination):
+            return group if properties.get("consumer_group", group) == group else None
         consumer = self._find_consumer(properties)
         return consumer.group if consumer and consumer.destination == destination else None
 
     def accepts_receipt(self, destination: str, properties: Mapping[str, Any], consumer_group: str) -> bool:
-        return consumer_group == self._get_group(destination, properties)
+        return consumer_group == (properties.get("consumer_group") or self._get_group(destination, properties))
 
     def redeliver(self, message: Redelivery) -> None:
         properties, topic = message.properties, message.destination
         if (group := self._get_group(topic, properties)) is None:
-            raise Terminal(f'The option "topics" does not list "{topic}" for this letter. Choose another destination.')
+            raise Terminal(f'The option "topics" does not list "{topic}" for the consumer group of this letter.')
         key = to_bytes(properties.get("key"))
         recovery = _Recovery(message.identity or "", message.type, topic, _digest_key(key))
         own = {TOKEN_HEADER: message.token, GROUP_HEADER: group, LETTER_HEADER: json.dumps(recovery)}
@@ -234,13 +243,35 @@ class KafkaConnector(BrokerConnector):
         kafka.close_all()
 
 
+def _read_headers(record: "Message") -> Pairs | None:
+    """Return a record's headers, or None if a name is not UTF-8.
+
+    confluent-kafka then returns a corrupt list with an exception set. Python turns that into SystemError, except in a
+    direct call that it has optimised, where using the list would crash the process. `methodcaller` always checks.
+    """
+    try:
+        return methodcaller("headers")(record) or []
+    except (UnicodeDecodeError, SystemError):
+        return None
+
+
+def _warn_of_copies(messages: Sequence[ImportedMessage]) -> list[ImportedMessage]:
+    """Add a warning to each failed recovery that cannot reopen its letter, because its token is unknown."""
+    issued = find_tokens(message.token for message in messages)
+    return [
+        replace(message, warnings=[*message.warnings, UNKNOWN_RECOVERY_WARNING])
+        if message.token and parse_token(message.token) not in issued
+        else message
+        for message in messages
+    ]
+
+
 def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: bool) -> dict[str, Any]:
-    key = to_readable(record.key())
-    properties = {
-        "key": key,
+    key = record.key()
+    properties: dict[str, Any] = {
+        "key": to_readable(key),
         # Java's IntegerSerializer and LongSerializer write these lengths.
-        "key_number": int.from_bytes(key, signed=True) if isinstance(key, bytes) and len(key) in (4, 8) else None,
-        "is_tombstone": record.value() is None or None,
+        "key_number": int.from_bytes(key, signed=True) if key and len(key) in (4, 8) else None,
         "topic": record.topic(),
         "partition": record.partition(),
         "offset": record.offset(),
@@ -248,9 +279,10 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
         "original_partition": diagnosis.partition,
         "original_offset": diagnosis.offset,
         "consumer_group": diagnosis.group or None,
-        "is_recovery": is_recovery or None,
+        "is_tombstone": record.value() is None,
+        "is_recovery": is_recovery,
     }
-    return {name: value for name, value in properties.items() if value is not None}
+    return {name: value for name, value in properties.items() if value is not None and value is not False}
 
 
 def _choose_failure_time(record: "Message", diagnosis: Diagnosis, cursor: TopicCursor) -> datetime:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 _TOPIC_NAME = re.compile(r"[\w.-]{1,249}", re.ASCII)
 
 
-class Consumer(NamedTuple):
+class ListedConsumer(NamedTuple):
     """A consumer group that reads `topic`, and whose letters go to `destination`."""
 
     group: str
@@ -19,7 +19,7 @@ class Consumer(NamedTuple):
         return self.destination == self.topic
 
 
-def parse_topics(topics: object) -> dict[str, list[Consumer]]:
+def parse_topics(topics: object) -> dict[str, list[ListedConsumer]]:
     """Return the consumers by dead-letter topic. Raises ValueError for an invalid option."""
     if not (
         isinstance(topics, Mapping)
@@ -39,24 +39,24 @@ def parse_topics(topics: object) -> dict[str, list[Consumer]]:
             for other in consumers
         ):
             raise ValueError(
-                f'The replay topic "{consumer.destination}" is also listed for another group, or as a topic.'
+                f'The replay topic "{consumer.destination}" must have one group, and must not be an original topic.'
             )
     return parsed
 
 
-def _parse_consumer(entry: object) -> Consumer:
+def _parse_consumer(entry: object) -> ListedConsumer:
     match entry:
         case {"group": str(group), "topic": str(topic), **others} if group and _is_topic(topic):
             replay_topic = others.get("replay_topic")
             if others == {"use_original_topic": True}:
-                return Consumer(group, topic, topic)
+                return ListedConsumer(group, topic, topic)
             if replay_topic == topic:
                 raise ValueError(
                     f'The replay topic of "{topic}" must be another topic. To send letters to every consumer group '
                     f'of "{topic}", set use_original_topic instead.'
                 )
             if len(others) == 1 and _is_topic(replay_topic):
-                return Consumer(group, topic, str(replay_topic))
+                return ListedConsumer(group, topic, str(replay_topic))
     raise ValueError("A consumer in topics needs a group, a topic, and either a replay_topic or use_original_topic.")
 
 

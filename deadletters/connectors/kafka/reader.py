@@ -71,7 +71,8 @@ class Reader:
 
     Attributes:
         topics: The cursors by topic. Those of topics that are no longer listed are kept.
-        warnings: When each loss was noticed, by its description.
+        losses: When each loss of records was noticed, by its description.
+        destination_errors: Why letters could not be sent to some topics.
         ends: For each partition that has records to read, the offset at which this pass ends.
         errors: Why some topics cannot be read.
         has_open_transaction: Further records wait for a transaction to end.
@@ -80,30 +81,43 @@ class Reader:
     def __init__(self, config: Mapping[str, Any], cursor: Any) -> None:
         saved = deepcopy(cursor or {})
         self.topics: dict[str, TopicCursor] = saved.get("topics", {})
-        self.warnings: dict[str, float] = {
-            text: at for text, at in saved.get("warnings", {}).items() if at > time.time() - WARNING_SECONDS
+        self.losses: dict[str, float] = {
+            text: at for text, at in saved.get("losses", {}).items() if at > time.time() - WARNING_SECONDS
         }
         self.ends: dict[Partition, int] = {}
         self.errors: list[str] = []
+        self.destination_errors: list[str] = []
         self.has_open_transaction = False
         self._connection_errors = ConnectionErrors()
         self._config = {**config, "error_cb": self._connection_errors}
 
     @property
     def cursor(self) -> dict[str, Any]:
-        return deepcopy({"topics": self.topics, "warnings": self.warnings})
+        return deepcopy({"topics": self.topics, "losses": self.losses})
+
+    @property
+    def warnings(self) -> list[str]:
+        return [*self.losses, *self.destination_errors]
 
     def count_pending(self) -> int:
         """Return at least the number of records to read. Transactions and compaction leave gaps in the offsets."""
         return sum(end - self._get_offset(partition) for partition, end in self.ends.items())
 
-    def find_pending(self, topics: Collection[str]) -> None:
-        """Compare the cursor with the offsets that Kafka has now. Raises ConnectorError for an invalid property."""
+    def find_pending(self, topics: Collection[str], destinations: Collection[str]) -> None:
+        """Compare the cursor with the offsets that Kafka has now, and check that the destinations exist.
+
+        Raises:
+            ConnectorError: librdkafka rejects a property.
+        """
         admin, timeout = _create_client(AdminClient, self._config), conf().transport_timeout_seconds
         descriptions = {}
-        for topic, future in admin.describe_topics(TopicCollection(list(topics)), request_timeout=timeout).items():
+        futures = admin.describe_topics(TopicCollection([*topics, *destinations]), request_timeout=timeout)
+        for topic in sorted(destinations):
+            if (failure := futures[topic].exception()) and (advice := describe_topic_error(topic, failure.args[0])):
+                self.destination_errors.append(f"Some letters cannot be recovered. {advice}")
+        for topic in topics:
             try:
-                descriptions[topic] = future.result()
+                descriptions[topic] = futures[topic].result()
             except KafkaException as error:
                 admin.poll(0)
                 self._add_error(topic, error.args[0])
@@ -140,7 +154,7 @@ class Reader:
         if saved and saved["id"] == topic_id:
             return
         if saved:
-            self._warn(
+            self._add_loss(
                 f'The topic "{topic}" was recreated, and is imported from its beginning. Records that the old topic '
                 "got after its last import are lost."
             )
@@ -152,12 +166,12 @@ class Reader:
         offsets = self.topics[topic]["offsets"]
         offset = offsets.setdefault(str(number), start)
         if offset < start:
-            self._warn(
+            self._add_loss(
                 f'Kafka deleted up to {start - offset:,} records of "{topic}" before they were imported (partition '
                 f"{number}, offsets {offset} to {start - 1}). Increase the topic's retention."
             )
         elif offset > end:
-            self._warn(
+            self._add_loss(
                 f'Partition {number} of "{topic}" ends at offset {end}, although it was imported up to {offset}. It '
                 "is imported again from its beginning."
             )
@@ -216,9 +230,9 @@ class Reader:
         if text not in self.errors:
             self.errors.append(text)
 
-    def _warn(self, text: str) -> None:
-        self.warnings[text] = time.time()
-        self.warnings = dict(sorted(self.warnings.items(), key=lambda item: item[1])[-MAX_WARNINGS:])
+    def _add_loss(self, text: str) -> None:
+        self.losses[text] = time.time()
+        self.losses = dict(sorted(self.losses.items(), key=lambda item: item[1])[-MAX_WARNINGS:])
 
 
 def _create_client(client_class: Any, config: Mapping[str, Any]) -> Any:

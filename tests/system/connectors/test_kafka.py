@@ -2,6 +2,7 @@
 
 import json
 from io import BytesIO
+from uuid import uuid4
 
 import fastavro
 import pytest
@@ -9,7 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
-from deadletters.models import ConnectorState, DeadLetter, OperatorAction, RecoveryStatus
+from deadletters.letters import services
+from deadletters.models import ConnectorState, DeadLetter, OperatorAction, RecoveryStatus, RecoveryToken
 from deadletters.payloads.letters import mask_letter, with_contents
 from queues import publish
 from queues.models import OutboxMessage
@@ -180,11 +182,19 @@ def test_malformed_headers_still_give_letters(source):
     for value in values:
         source.write(b"{}", headers=[(name, value) for name in names])
         source.write(b"{}", headers=[(name, value) for name in reversed(names)])
-    source.write(b"{}", headers=[(b"\xff", b"x")])
 
     letters = import_from_source()
 
-    assert [bytes(letter.envelope_raw) for letter in letters] == [b"{}"] * (2 * len(values) + 1)
+    assert [bytes(letter.envelope_raw) for letter in letters] == [b"{}"] * (2 * len(values))
+
+
+def test_header_whose_name_is_not_text_gives_a_letter_with_a_warning(source):
+    for name in [b"valid"] * 100 + [b"\xff"]:  # Python optimises the code that reads the headers meanwhile.
+        source.write_with_header_name(name)
+
+    letter = import_from_source()[-1]
+
+    assert (bytes(letter.envelope_raw), list_warning_codes(letter)) == (b"{}", ["may_not_return", "other"])
 
 
 def test_cloud_stream_and_share_group_records_are_read(source):
@@ -197,13 +207,60 @@ def test_cloud_stream_and_share_group_records_are_read(source):
     assert not share_group.is_routable
 
 
-def test_lost_cursor_repeats_no_letter(source):
+def test_reading_a_topic_again_repeats_no_letter_although_its_consumers_have_changed(source, list_consumers):
+    list_consumers()
     source.add_failures(3)
     import_from_source()
 
+    list_consumers(source.consumer)
     ConnectorState.objects.update(cursor=None)
 
     assert [letter.occurrence_count for letter in import_from_source()] == [1, 1, 1]
+
+
+def test_failed_recovery_that_a_restored_database_does_not_know_warns_of_its_copy(source, lea):
+    source.fail(b"{}", b"k")
+    recover_and_drain(import_from_source()[0], lea)
+    source.fail_redelivered()
+
+    RecoveryToken.objects.update(secret=uuid4())
+
+    assert ["has_copy" in list_warning_codes(letter) for letter in import_from_source()] == [False, True]
+
+
+def test_recovered_outbox_message_that_fails_in_a_consumer_gets_that_consumers_letter(source, settings, lea):
+    settings.QUEUES = {**settings.QUEUES, "ROUTES": {}}
+    publish("shop.Paid", 1, destination=source.topic, max_attempts=1)
+    drain("wh_outbox")
+    settings.QUEUES = {**settings.QUEUES, "ROUTES": {"*": {"transport": "kafka", "servers": source.servers}}}
+    recover_and_drain(DeadLetter.objects.get(), lea)
+    (record,) = source.consume(source.topic)
+
+    source.fail(record.value(), record.key(), record.headers())
+
+    assert [letter.destination for letter in import_from_source()] == [source.topic, source.queue]
+
+
+def test_letter_is_not_sent_to_the_replay_topic_of_another_group(source, lea):
+    source.write(b"{}", headers=build_spring_headers(source.topic, "audit"))
+    (letter,) = import_from_source()
+
+    services.recover(dead_letter_id=letter.pk, user=lea, acknowledge_warnings=True, destination=source.queue)
+    drain("wh_outbox")
+
+    assert (DeadLetter.objects.get().recovery_status, source.consume()) == (RecoveryStatus.HELD, [])
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+def test_receipts_group_does_not_depend_on_later_settings(source, list_consumers, settings, lea, is_configured):
+    source.fail(b"{}")
+    letter = recover_and_drain(import_from_source()[0], lea)
+    token = dict(source.consume()[0].headers())["deadletters-token"]
+    list_consumers()
+    if not is_configured:
+        settings.DEADLETTERS = {**settings.DEADLETTERS, "CONNECTORS": {}}
+
+    assert [confirm_recovery(token, consumer_group=group) for group in ("audit", "billing")] == [None, letter.pk]
 
 
 def test_dry_run_shows_a_few_masked_records_and_stores_nothing(source):

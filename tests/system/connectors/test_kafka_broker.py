@@ -118,6 +118,17 @@ def test_missing_topic_is_not_created_and_does_not_stop_the_others(kafka, admin,
     assert missing not in admin.list_topics(timeout=TIMEOUT).topics
 
 
+def test_missing_replay_topic_shows_on_sources_until_it_is_created(kafka, read_sources):
+    kafka.remove_work_queue()
+    import_from_source()
+    health, text = read_sources()
+    assert (health, kafka.queue in text) == ("warning", True)
+
+    kafka.create_topic(kafka.queue)
+    import_from_source()
+    assert read_sources()[0] == "ok"
+
+
 def test_records_lost_to_retention_show_on_sources_for_a_week(kafka, admin, read_sources, monkeypatch):
     import_from_source()
     for number in range(5):
@@ -200,7 +211,7 @@ def test_killed_broker_costs_no_letter_no_recovery_and_no_outbox_message(
 
 
 def test_timeout_is_an_unknown_outcome(kafka, kafka_broker, route, lea, monkeypatch):
-    monkeypatch.setattr(transport, "TRUST_SECONDS", 600)
+    monkeypatch.setattr(transport, "TOPIC_CHECK_SECONDS", 600)
     kafka.add_failures(2)
     first, second = import_from_source()
     recover_and_drain(first, lea)
