@@ -1,6 +1,6 @@
 """Dead letters that real Spring, Kafka Connect and Kafka Streams programs write, and their recovery to those programs.
 
-Each program in `tests/kafka` reads JSON orders from a topic and from its replay topic, and fails every one of them.
+The programs are in `tests/kafka`. Each reads a topic and its replay topic.
 """
 
 import json
@@ -14,8 +14,11 @@ from confluent_kafka.admin import AdminClient
 from deadletters.letters import services
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import publish
+from tests.support import shell
 from tests.support.connectors import import_from_source, recover_and_drain
 from tests.support.draining import drain
+from tests.support.factories import create_user
+from tests.support.host_project import read_guide_block
 from tests.support.kafka import SOURCES, Broker, JavaProcess, read_records, run_java, write_properties
 from tests.support.workers import TIMEOUT, eventually
 
@@ -224,6 +227,38 @@ def test_edited_payload_that_spring_serializes_differently_reopens_its_letter(ap
     assert sent.value() != returned.value()
     assert (reopened.pk, reopened.recovery_status) == (letter.pk, RecoveryStatus.PENDING)
     assert "IllegalStateException" in reopened.error_line
+
+
+def test_guide_s_receipt_is_sent_from_a_retry_topic_but_not_by_the_dead_letter_handler(
+    kafka_broker, connect, lea, live_server, tmp_path
+):
+    application = Application(kafka_broker, "retryable")
+    application.config["RECEIPTS"] = True
+    connect(application)
+    create_user("billing", "Reporters")
+    configuration = tmp_path / "Deadletters.java"
+    source = read_guide_block(configuration.name, "kafka.md")
+    configuration.write_text(source.replace("orders-billing-replay", application.replay_topic))
+    arguments = [
+        f"--spring.kafka.bootstrap-servers={kafka_broker.servers}",
+        "--spring.kafka.consumer.auto-offset-reset=earliest",
+        f"--retryable={application.topic}",
+        f"--deadletters.api-url={live_server.url}/api/v1/",
+        f"--deadletters.api-token={shell.run('tokens', 'create', 'billing').out.strip()}",
+    ]
+
+    with run_java(
+        "spring", "shop.RetryingConsumer", *arguments, directory=tmp_path, sources=[configuration]
+    ) as application.process:
+        broken, working = application.fail({"order-1": b"never", "order-2": b"when retried"})
+        recover_and_drain(broken, lea)
+        application.import_failures(3)
+        application.process.wait_for_output(f"in dlt listener: {application.replay_topic}-dlt")
+        recover_and_drain(working, lea)
+        recovered = DeadLetter.objects.filter(recovery_status=RecoveryStatus.RECOVERED)
+        eventually(recovered.filter(pk=working.pk).exists, "the receipt arrives")
+
+    assert list(recovered.all()) == [working]
 
 
 def test_outbox_chooses_the_same_partitions_as_java(kafka_broker, settings, tmp_path):
