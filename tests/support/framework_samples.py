@@ -16,6 +16,7 @@ DRAMATIQ = {
     "message_id": "0b1f6a52-5c0e-4f0b-8a55-7d1c2e9b3a41",
     "message_timestamp": 1,
 }
+FUNCTION = "arn:aws:lambda:eu-west-1:1:function:charge"
 EVENT = '{"z": 1.10,  "order_id": 12345678901234567890, "name": "é\\u00e9"}'
 """Encoding it again would change its text."""
 
@@ -25,7 +26,7 @@ def build_lambda_record(event: str | None = EVENT, via: str = "sqs") -> str:
     fields = {
         "version": "1.0",
         "timestamp": "2020-01-02T03:04:05.000Z",
-        "requestContext": {"functionArn": "charge", "condition": "RetriesExhausted", "approximateInvokeCount": 3},
+        "requestContext": {"functionArn": FUNCTION, "condition": "RetriesExhausted", "approximateInvokeCount": 3},
         "responsePayload": {"errorType": "ValueError", "errorMessage": "no such card", "requestId": "r1"},
         **({"requestPayload": "EVENT"} if event else {"KinesisBatchInfo": {"shardId": "1", "batchSize": 5}}),
     }

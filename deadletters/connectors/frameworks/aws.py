@@ -9,21 +9,28 @@ from deadletters.common.failures.tracebacks import HEADER
 from deadletters.connectors.frameworks.json_objects import load_object, split_object
 from deadletters.connectors.frameworks.reports import Report, get_count, get_text, parse_time
 
-_ERROR_FIELDS = ("errorType", "errorMessage", "stackTrace", "trace")
-
 
 def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # noqa: ARG001 - as in every reader
     if not (record := find_record(body)):
         return None
     context = load_object(record.get("requestContext", ""))
     response = load_object(record.get("responsePayload", ""))
-    failure = _read_function_error(response) or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
-    other_fields = {name: value for name, value in response.items() if name not in _ERROR_FIELDS}
+    error = _read_function_error(response)
+    failure = error or Failure(message=f"{get_text(context, 'condition')}: Lambda gave up.")
+    # The record is not stored, so whatever the error does not show must be in its detail.
+    fields = {name: value for name, value in response.items() if not (error and _is_in_error(name, value))}
+    unread = fields if response else record.get("responsePayload")
     return Report(
-        failure=replace(failure, detail={"responsePayload": other_fields} if other_fields else {}),
+        failure=replace(failure, detail={"responsePayload": unread} if unread else {}),
         failed_at=parse_time(record.get("timestamp", "").strip('"')),
         attempts=get_count(context, "approximateInvokeCount") or 0,
     )
+
+
+def _is_in_error(name: str, value: object) -> bool:
+    if name in ("stackTrace", "trace"):
+        return isinstance(value, list) and all(isinstance(line, str) for line in value)
+    return name in ("errorType", "errorMessage") and isinstance(value, str)
 
 
 def find_record(body: bytes) -> dict[str, str]:
@@ -45,8 +52,9 @@ def _split_record(text: str) -> dict[str, str]:
         text = get_text(fields, "Message")
     elif fields.get("source") == "lambda" and "detail" in fields:  # It is an event bus.
         text = split_object(text).get("detail", "")
-    condition = get_text(load_object(text).get("requestContext"), "condition")
-    return {} if condition in ("", "Success") else split_object(text)
+    context = load_object(text).get("requestContext")
+    is_lambda = ":lambda:" in get_text(context, "functionArn")
+    return split_object(text) if is_lambda and get_text(context, "condition") not in ("", "Success") else {}
 
 
 def read_attributes(attributes: Mapping[str, Any]) -> Failure | None:

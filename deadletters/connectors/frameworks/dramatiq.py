@@ -27,14 +27,14 @@ class Message(NamedTuple):
 
     Attributes:
         members: The JSON text of each field, so that the arguments are never encoded again.
-        lasting_options: The JSON text of each option, except those that describe earlier attempts.
+        kept_options: The JSON text of each option, except those that describe earlier attempts.
     """
 
     id: str
     actor: str
     options: dict[str, Any]
     members: dict[str, str]
-    lasting_options: dict[str, str]
+    kept_options: dict[str, str]
 
     @property
     def token(self) -> str | None:
@@ -42,7 +42,7 @@ class Message(NamedTuple):
 
     def without_attempts(self) -> bytes:
         """Return the body to store. Its traceback becomes the letter's error, in which quoted secrets are masked."""
-        return join_object(self.members | {"options": join_object(self.lasting_options)}).encode()
+        return join_object(self.members | {"options": join_object(self.kept_options)}).encode()
 
     def restart(self, token: str, queue: str = "") -> bytes:
         """Return the body of a recovery, which has all its retries again and is new enough for any `max_age`.
@@ -50,7 +50,7 @@ class Message(NamedTuple):
         A worker acknowledges and retries a message in the queue that its body names, which `queue` replaces.
         """
         changes = {
-            "options": join_object(self.lasting_options | {TOKEN_HEADER: json.dumps(token)}),
+            "options": join_object(self.kept_options | {TOKEN_HEADER: json.dumps(token)}),
             "message_timestamp": str(int(time.time() * 1000)),
         }
         if queue:

@@ -41,7 +41,7 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:
         attempts=0 if retries is None else retries + 1,
         queue=queue,
         queue_suffixes=("_error", "_skipped"),
-        is_moved_by_name=True,
+        is_moved_by_framework=True,
     )
 
 

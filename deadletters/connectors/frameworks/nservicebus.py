@@ -27,5 +27,5 @@ def read_report(headers: Mapping[str, Any], body: bytes) -> Report | None:  # no
         type=get_message_type(headers),
         failed_at=failed_at,
         queue=get_text(headers, "NServiceBus.FailedQ"),
-        is_moved_by_name=True,
+        is_moved_by_framework=True,
     )

@@ -23,7 +23,7 @@ class Report:
         failed_at: An aware datetime.
         queue: The queue where the message failed.
         queue_suffixes: The endings that the framework adds to that queue's name to name its dead-letter queues.
-        is_moved_by_name: The framework itself moves a failed message to a fixed queue, without the broker's help.
+        is_moved_by_framework: The framework itself moves a failed message to a fixed queue, without the broker's help.
     """
 
     failure: Failure | None = None
@@ -32,7 +32,7 @@ class Report:
     attempts: int = 0
     queue: str = ""
     queue_suffixes: tuple[str, ...] = ()
-    is_moved_by_name: bool = False
+    is_moved_by_framework: bool = False
 
     def find_queue(self, dead_letter_queue: str) -> str:
         """Return the queue where the message failed, or an empty string."""

@@ -591,7 +591,7 @@ def _plan_route(
         keys = [delivery.routing_key]  # Most consumers that move a message keep its key, as an alternate exchange does.
     usable_keys = session.find_usable_keys(keys, destination) if destination else list(keys)
     # A dead-letter routing key replaces the message's own. Spring only adds a prefix to it.
-    is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_name
+    is_routed_by_key = bool(keys) and delivery.routing_key.endswith(keys[0]) and not diagnosis.is_moved_by_framework
     risk = "If it fails again, it may not return to the dead-letter queue."
     if is_routed_by_key and not diagnosis.routing_keys:
         text = f"Its original routing key was not recorded. {risk}"

@@ -37,7 +37,7 @@ class Diagnosis:
         exchange: The exchange through which the message reached that queue, if known.
         routing_keys: The key with which the message reached that queue, then its CC keys. Empty if they are unknown.
         expiration: The `expiration` property that RabbitMQ removed when it dead-lettered the message.
-        is_moved_by_name: The consumer's framework moves a failed message to a fixed queue, whatever its routing key.
+        is_moved_by_framework: The framework moves a failed message to a fixed queue, whatever its routing key.
     """
 
     failure: Failure | None = None
@@ -48,7 +48,7 @@ class Diagnosis:
     exchange: str = ""
     routing_keys: Sequence[str] = ()
     expiration: str | None = None
-    is_moved_by_name: bool = False
+    is_moved_by_framework: bool = False
     failed_at: datetime | None = None
     attempts: int = 0
     reason: SourceReason = SourceReason.DEAD_LETTER_QUEUE
@@ -73,8 +73,8 @@ def diagnose(
         body: Some frameworks record the type or the error there. It never affects the route.
     """
     report = read_report(headers, body) or Report()
-    if report.is_moved_by_name:
-        diagnosis = Diagnosis(queue=report.find_queue(dead_letter_queue), is_moved_by_name=True)
+    if report.is_moved_by_framework:
+        diagnosis = Diagnosis(queue=report.find_queue(dead_letter_queue), is_moved_by_framework=True)
     else:
         diagnosis = _read_route(headers, (dead_letter_queue, *others), count_consumers)
     return replace(

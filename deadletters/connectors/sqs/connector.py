@@ -175,6 +175,9 @@ class SQSConnector(BrokerConnector):
         task = open_envelope(message["Body"])
         headers = task[1] if task else contents.headers
         route = _build_route(headers, reported, sources)
+        if not _get_source_queue(message["Attributes"]) and not self._is_expected(reported, queue, list_sources):
+            doubt = f'Only the message itself says that it failed in "{reported}", which is not in known_queues.'
+            route = route._replace(failed_in="", guess=reported, doubt=doubt)
         route = self.apply_rules(route._replace(type=contents.report.type or route.type), queue, headers)
         destination, warnings = route.destination, route.warnings
         if destination is None:
@@ -189,6 +192,11 @@ class SQSConnector(BrokerConnector):
             )
             warnings.append(LetterWarning(WarningCode.MAY_NOT_RETURN, text))
         return route, warnings
+
+    def _is_expected(self, name: str, queue: str, list_sources: Callable[[str], list[str]]) -> bool:
+        """Return False if only a message's attributes, which any sender can write, link a queue to this one."""
+        has_its_name = queue.removesuffix(".fifo").rpartition("_")[0] == name.removesuffix(".fifo")
+        return not name or has_its_name or name in self.list_queues() or name in list_sources(queue)
 
     def _list_sources(self, queue: str) -> list[str]:
         """Return the queues whose redrive policy names a queue, or none if that may not be asked."""
@@ -353,7 +361,7 @@ def _convert(
             consumer_queue=str(routing.get("routing_key") or "") if isinstance(routing, dict) else "",
         )
 
-    if contents.has_own_token:
+    if contents.has_token_in_wrapper:
         return imported
     kept = remove_failure_headers(attributes)
     size = len(imported.body) + sum(

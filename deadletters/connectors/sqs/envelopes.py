@@ -43,7 +43,7 @@ class Contents:
     unrecoverable_reason: str = ""
 
     @property
-    def has_own_token(self) -> bool:
+    def has_token_in_wrapper(self) -> bool:
         """True if a recovery's token needs no message attribute."""
         return self.wrapper.get("format") in ("dramatiq", "nservicebus")
 

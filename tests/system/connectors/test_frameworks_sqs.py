@@ -199,3 +199,20 @@ def test_edited_nservicebus_message_has_a_new_id_and_returns_to_its_letter(sqs, 
 
     assert (json.loads(body), headers["NServiceBus.MessageId"] == "m1") == ({"coupon": "b"}, False)
     assert_reopened()
+
+
+@pytest.mark.parametrize(
+    ("attributes", "is_listed"),
+    [
+        ({"MT-Reason": "fault", "MT-Fault-InputAddress": "amazonsqs://host/payouts"}, False),
+        ({HEADERS_ATTRIBUTE: json.dumps({"NServiceBus.FailedQ": "payouts"})}, False),
+        ({HEADERS_ATTRIBUTE: json.dumps({"NServiceBus.FailedQ": "payouts"})}, True),
+    ],
+)
+def test_queue_that_only_the_message_names_needs_a_person(sqs, connect, attributes, is_listed):
+    connect(sqs, known_queues=["payouts"] * is_listed)
+
+    letter = add_letter(sqs, "{}", attributes)
+
+    codes = [warning.code for warning in letter.get_warning_details()]
+    assert (letter.destination, "route" in codes) == ("payouts", not is_listed)

@@ -11,6 +11,7 @@ from deadletters.common.failures.failure import attribution
 from deadletters.connectors.frameworks import aws, read_report
 from deadletters.errors.error_lines import mask_error_line, mask_other_error_lines
 from tests.support.error_texts import HANDLER_FRAME, format_error, format_exception, get_fingerprint, get_hash
+from tests.support.framework_samples import FUNCTION
 
 
 @pytest.mark.parametrize(
@@ -107,7 +108,8 @@ PYTHON_ERROR = {
     "stackTrace": ['  File "/var/task/app.py", line 3, in handle\n    event["a"]\n'],
 }
 NODE_ERROR = {"errorType": "Error", "errorMessage": "no", "trace": ["Error: no", "    at run (/var/task/a.js:1:2)"]}
-RECORD = {"requestContext": {"condition": "RetriesExhausted"}, "responsePayload": PYTHON_ERROR}
+CONTEXT = {"functionArn": FUNCTION, "condition": "RetriesExhausted"}
+RECORD = {"requestContext": CONTEXT, "responsePayload": PYTHON_ERROR}
 
 
 @pytest.mark.parametrize(
@@ -121,7 +123,7 @@ RECORD = {"requestContext": {"condition": "RetriesExhausted"}, "responsePayload"
         ({}, {**RECORD, "responsePayload": NODE_ERROR}, "Error", True),
         ({}, {"Type": "Notification", "Message": json.dumps(RECORD)}, "KeyError", True),
         ({}, {"source": "lambda", "detail": RECORD}, "KeyError", True),
-        ({}, {"requestContext": {"condition": "EventAgeExceeded"}}, "EventAgeExceeded", False),
+        ({}, {"requestContext": CONTEXT | {"condition": "EventAgeExceeded"}}, "EventAgeExceeded", False),
     ],
 )
 def test_aws_error_is_read(attributes, body, title, has_location):
@@ -132,6 +134,21 @@ def test_aws_error_is_read(attributes, body, title, has_location):
     assert (fingerprint.title, bool(fingerprint.location)) == (title, has_location)
 
 
-@pytest.mark.parametrize("body", ["requestContext", '["requestContext"]', '{"requestContext": {"stage": "a"}}'])
+@pytest.mark.parametrize("body", ["requestContext", '["requestContext"]', '{"requestContext": {"condition": "new"}}'])
 def test_other_body_has_no_aws_error(body):
     assert read_report({}, body.encode()) is None
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        "main.go",
+        {"errorMessage": "panic", "stackTrace": "main.go"},
+        {"errorMessage": "panic", "stackTrace": [{"path": "main.go", "line": 3}]},
+        {"stackTrace": ["main.go"]},
+    ],
+)
+def test_lambda_response_in_another_shape_is_kept(response):
+    failure = read_report({}, json.dumps(RECORD | {"responsePayload": response}).encode()).failure
+
+    assert "main.go" in json.dumps(failure.detail)
