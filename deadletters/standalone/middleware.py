@@ -26,7 +26,10 @@ class WorkerMiddleware:
 
 
 class AuthenticatedSenderMiddleware:
-    """Tells the gateway which sessions and API tokens are valid. Only those get a queue of their own."""
+    """Tells the gateway which sessions and API tokens are valid. Only those get a queue of their own.
+
+    It must follow `SessionPolicyMiddleware`, which loads the user within a timeout.
+    """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
         self.get_response = get_response

@@ -82,11 +82,11 @@ MIDDLEWARE = [
     "django.middleware.common.CommonMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "deadletters.standalone.middleware.AuthenticatedSenderMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
     "allauth.account.middleware.AccountMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
     "deadletters.standalone.accounts.sessions.SessionPolicyMiddleware",
+    "deadletters.standalone.middleware.AuthenticatedSenderMiddleware",
 ]
 
 ROOT_URLCONF = "deadletters.standalone.urls"

@@ -353,8 +353,7 @@ def test_first_request_after_a_start_or_a_database_error_reports_that_workers_we
 
 
 @pytest.mark.parametrize("is_signed_in", [False, True])
-def test_django_tells_the_gateway_whether_the_credentials_are_valid(client, admin_user, settings, is_signed_in):
-    settings.MIDDLEWARE = [*settings.MIDDLEWARE, "deadletters.standalone.middleware.AuthenticatedSenderMiddleware"]
+def test_django_tells_the_gateway_whether_the_credentials_are_valid(client, admin_user, is_signed_in):
     if is_signed_in:
         client.force_login(admin_user)
 
