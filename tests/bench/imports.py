@@ -67,6 +67,7 @@ def kafka_import(bench: Bench) -> None:
         return sample
 
     with run_kafka() as broker:
+        broker.create_topic("orders-billing-replay")
         for topic, size in (("orders-dlt", count), ("fifth-dlt", small_count)):
             broker.create_topic(topic, PARTITIONS)
             fill_topic(broker.servers, topic, size)
