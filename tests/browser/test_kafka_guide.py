@@ -129,8 +129,9 @@ def recover_group(page: Page, host: HostProject, cause: str) -> str:
     page.wait_for_url("**/runs/*/")
     page.get_by_role("button", name=re.compile(f"Recover (up to )?{CAUSES[cause]} letters")).click()
     expect(page.locator("#progress")).to_be_visible(timeout=TIMEOUT * 1000)
-    query = "SELECT state FROM deadletters_recovery_runs WHERE run_id = %s AND state <> %s"
-    ((state,),) = eventually(lambda: host.query(query, [Path(page.url).name, RunState.RUNNING.value]), "the run ends")
+    query = "SELECT state FROM deadletters_recovery_runs WHERE run_id = %s AND state <> ALL (%s)"
+    active = [RunState.READY.value, RunState.RUNNING.value]  # A confirmed run is ready until a worker starts it.
+    ((state,),) = eventually(lambda: host.query(query, [Path(page.url).name, active]), "the run ends")
     return state
 
 
