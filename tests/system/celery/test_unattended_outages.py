@@ -6,7 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from deadletters import bootstrap
+from deadletters import bootstrap, tasks
+from deadletters.common.failures.reasons import SourceReason
 from deadletters.models import DeadLetter, RecoveryStatus
 from queues import periodic
 from queues.core.outcomes import Cause
@@ -72,6 +73,11 @@ class Night:
                 self.wait_for_deliveries("acknowledged")
                 self.deployment.kill_worker()
         self.deployment.restart_worker()
+        # An alert reports a move only for letters that it has counted, and the next probe moves one of these two.
+        deaths = DeadLetter.objects.filter(source_reason=SourceReason.WORKER_DIED)
+        eventually(lambda: deaths.count() == 2, "both deaths are stored")
+        tasks.roll_up_counts()
+        tasks.check_alerts()
 
     def end_outage(self):
         """Return the recipients of the mails that arrive."""
