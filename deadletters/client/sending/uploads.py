@@ -36,24 +36,29 @@ class Uploader:
     Args:
         post: Makes one request, and deals with the result for each record.
         refuse: Takes a record out of the sequence. It is also given the reason.
+        is_unsent: Tells whether the record with an ID is still waiting or set aside.
     """
 
-    def __init__(self, post: Callable[[list[Record]], None], refuse: Callable[[Record, str], None]) -> None:
-        self.post, self.refuse = post, refuse
+    def __init__(
+        self,
+        post: Callable[[list[Record]], None],
+        refuse: Callable[[Record, str], None],
+        is_unsent: Callable[[str], bool],
+    ) -> None:
+        self.post, self.refuse, self.is_unsent = post, refuse, is_unsent
         self.limit, self.failure_count = BATCH_SIZE, 0
         self.is_check_due = False
         self.stored_counts = Counter[str]()
         self.suspects: dict[str, Suspect] = {}
-        self.skipped: dict[str, object] = {}
-        """The task ID of each record that waits until the others have had their turn."""
+        self.skipped: set[str] = set()
+        """The IDs of the records that wait until the others have had their turn."""
 
     def send(self, read_batches: Callable[[], Iterable[list[Record]]], seconds: float) -> bool:
-        """Send until `seconds` have passed. Return True if no records remain. Raises DashboardError."""
+        """Send until `seconds` have passed. Return True if no records are due. Raises DashboardError."""
         deadline = time.monotonic() + seconds
         for _ in range(2 if self.skipped else 1):
-            for batch in read_batches():
-                records = [record for record in batch if not self._is_skipped(record)]
-                while records:
+            for records in read_batches():
+                while records := self._select_due(records):  # A request can set a failure aside.
                     size = self._choose_size(records)
                     if self._send_batch(records[:size]):
                         del records[:size]
@@ -63,10 +68,15 @@ class Uploader:
         self.limit, self.failure_count = BATCH_SIZE, 0
         return True
 
-    def _is_skipped(self, record: Record) -> bool:
-        # Until a task's failure is stored, the dashboard must keep its copy of the running task.
-        is_early = record.get("kind") == "ended" and record.get("id") in self.skipped.values()
-        return is_early or record["record_id"] in self.skipped
+    def _select_due(self, records: list[Record]) -> list[Record]:
+        """Leave out the skipped records, and each that would overtake the record that it `follows`."""
+        due: dict[str, Record] = {}
+        for record in records:
+            earlier_id = record.get("follows")
+            is_early = isinstance(earlier_id, str) and earlier_id not in due and self.is_unsent(earlier_id)
+            if not is_early and record["record_id"] not in self.skipped:
+                due[record["record_id"]] = record
+        return list(due.values())
 
     def _choose_size(self, records: list[Record]) -> int:
         """Return how many records the next request takes. A suspect is sent alone."""
@@ -124,7 +134,7 @@ class Uploader:
             return True  # A proxy may refuse a large body by closing the connection.
         if self._suspect(record).stored_count < self.stored_counts[str(record.get("kind"))]:
             return True
-        self.skipped[record["record_id"]] = record.get("id")
+        self.skipped.add(record["record_id"])
         return False
 
     def _check_empty_request(self) -> None:
@@ -138,7 +148,7 @@ class Uploader:
 
     def _suspect(self, record: Record) -> Suspect:
         if len(self.suspects) >= MAX_SUSPECTS:
-            self.suspects, self.skipped = {}, {}
+            self.suspects, self.skipped = {}, set()
         return self.suspects.setdefault(record["record_id"], Suspect(self.stored_counts[str(record.get("kind"))]))
 
 

@@ -5,7 +5,7 @@ import threading
 import time
 import zlib
 from base64 import b64encode
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -68,7 +68,7 @@ UNCERTAIN_SPOOL_WARNING = (
     "that belong to this service to %s."
 )
 MAX_UNCERTAIN_SPOOLS = 10
-MAX_FAILED_IDS = 10_000
+MAX_FAILURE_IDS = 10_000
 
 _DELIVERY_PROPERTIES = ("application_headers", "body_encoding", "delivery_info", "delivery_tag")
 """kombu adds these to the properties of each message that it receives."""
@@ -158,7 +158,7 @@ class Capture:
         build: The version of the application, or "" if that is unknown.
         find_spools: Lists the spools that may have records of this service, as (directory, is_own).
         uncertain_spools: Spools whose records are reported but not sent, because their owner is unknown.
-        failed_ids: The task IDs of the latest failures.
+        failure_ids: The record IDs of the latest failures, by task ID.
         wakeup: Set when a recovery has an outcome, for which a run may be waiting.
     """
 
@@ -177,7 +177,7 @@ class Capture:
         self.find_spools = find_spools
         self.counter = TaskCounter()
         self.uncertain_spools: list[Path] = []
-        self.failed_ids = deque[str | None](maxlen=MAX_FAILED_IDS)
+        self.failure_ids = OrderedDict[str | None, str]()
         self.started_at = time.time()
         self.wakeup = threading.Event()
 
@@ -199,8 +199,10 @@ class Capture:
         Unless the message `is_acknowledged` already, the record reaches the disk before the broker can forget it.
         """
         record = self.describe_failure(message, failure, **details)
-        self.failed_ids.append(details["task_id"])
-        self.spool.add(record, sync=not is_acknowledged)
+        self.failure_ids.pop(details["task_id"], None)  # A task that fails again moves to the end.
+        self.failure_ids[details["task_id"]] = self.spool.add(record, sync=not is_acknowledged)
+        if len(self.failure_ids) > MAX_FAILURE_IDS:
+            self.failure_ids.popitem(last=False)
         if record["token"]:
             self.wakeup.set()
 

@@ -131,7 +131,9 @@ class Deliveries:
         if delivery.is_reported:
             record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
             # If the record overtook the task's failure, and the machine were then lost, there would be no letter.
-            self.capture.spool.add(record, can_wait=task_id in self.capture.failed_ids)
+            if failure_id := self.capture.failure_ids.get(task_id):
+                record["follows"] = failure_id
+            self.capture.spool.add(record)
             if _has_run_long(delivery.request()):
                 self.long_tasks.add(task_name)
         slot, delivery.slot = delivery.slot, None

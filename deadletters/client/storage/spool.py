@@ -79,12 +79,12 @@ class Spool:
         self._refusals: dict[str, tuple[float, float]] = {}
         """The interval and the time of the next offer, for each record that this process has had refused."""
 
-    def add(self, record: Record, *, sync: bool = False, can_wait: bool = False) -> None:
-        """Store a record, in memory if the disk cannot be written. If there is no room, log and count its loss.
+    def add(self, record: Record, *, sync: bool = False) -> str:
+        """Store a record, in memory if the disk cannot be written, and return its ID. Without room, log its loss.
 
         The record outlives the process. With `sync`, it also outlives a power cut. Otherwise it is about to be sent,
-        and waiting for the disk would hold up the whole worker. A record that `can_wait` is sent in order, at the pace
-        that the dashboard sets. So is every failure, unless it ends a recovery.
+        and waiting for the disk would hold up the whole worker. A failure is sent in order, at the pace that the
+        dashboard sets, unless it ends a recovery. So is a record that `follows` the ID of another.
         """
         name, content = create_record_id(), json.dumps(record).encode()
         limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
@@ -94,20 +94,21 @@ class Spool:
             content = json.dumps({**record, "decoded": None}).encode()
         if self._size + len(content) > limit:
             self._drop(record, f"the spool has reached max_spool_bytes ({self.max_bytes:,})")
-            return
+            return name
         try:
             self._write(name, content, sync=sync, temporary_name=name)
         except OSError as error:
             if sum(map(len, self._unwritten.copy().values())) >= MAX_UNWRITTEN_BYTES:
                 self._drop(record, f"the spool cannot be written ({error})")
-                return
+                return name
             self._unwritten[name] = content
             self._note_write_error(error)
         self._size += len(content)
         self.waiting_count += 1
-        is_awaited = not can_wait and (record["kind"] != "failure" or record.get("token"))
+        is_awaited = "follows" not in record and (record["kind"] != "failure" or record.get("token"))
         if is_awaited and len(self._awaited) < MAX_AWAITED:
             self._awaited[name] = record["kind"]
+        return name
 
     def store(self, record: Record) -> None:
         """Force a record to the disk, under its `record_id` if it has one, or else raise OSError and keep nothing."""

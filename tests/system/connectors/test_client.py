@@ -34,7 +34,7 @@ from deadletters.common.failures.reasons import SourceReason
 from deadletters.connectors.celery import reception
 from deadletters.connectors.remote.tokens import issue_token
 from deadletters.letters import services
-from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker, TaskCount
+from deadletters.models import DeadLetter, RecoveryStatus, RemoteSource, SourceWorker, TaskCount, TaskDelivery
 from tests.support.protocol import pass_time
 from tests.support.workers import ROOT, TIMEOUT, eventually
 
@@ -523,6 +523,29 @@ def test_failures_that_must_wait_hold_up_only_their_own_endings(start, proxy, le
     assert not service.reporter.communicate(is_last_pass=True)
 
     assert uploads == [["running", "running"], ["failure"], ["ended"], ["acknowledgement"]]
+
+
+@pytest.mark.parametrize("status", [413, 504])
+def test_dashboard_keeps_its_copy_of_a_task_while_the_failure_is_set_aside(start, proxy, status):
+    service, neighbour = start(), start()
+    neighbour.step()
+    delivery = service.run_task(task_id := service.fail("unlucky"))
+    proxy.before = lambda path, body: (status, b"") if b'"failure"' in body and task_id.encode() in body else None
+    service.step()
+    service.deliveries.end(delivery, "FAILURE")
+
+    for _attempt in range(10):
+        service.fail()
+        service.step()
+    neighbour.step()  # It shares the spool, and has not seen the refusal.
+    assert service.capture.spool.refused_count == 1
+    assert TaskDelivery.objects.get().record is not None
+
+    proxy.before = lambda path, body: None
+    service.capture.spool.offer_refused(everything=True)
+    assert service.step() is None
+    assert task_id in list_identities()
+    assert (TaskDelivery.objects.get().record, service.capture.spool.has_records()) == (None, False)
 
 
 def test_heartbeats_and_claims_that_must_wait_hold_up_no_failure(start, proxy):

@@ -18,7 +18,7 @@ def test_overload_does_not_cost_a_small_record_its_decoded_arguments(status):
             raise RequestFailed("The dashboard is slow.", status)
         waiting[:] = [record for record in waiting if record not in batch]
 
-    uploader = Uploader(post, lambda record, _reason: refused.append(dict(record)))
+    uploader = Uploader(post, lambda record, _reason: refused.append(dict(record)), is_unsent=lambda _id: False)
     for _attempt in range(10):
         with suppress(RequestFailed):
             uploader.send(lambda: [waiting[:]], seconds=600)
