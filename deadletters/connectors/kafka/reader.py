@@ -5,10 +5,10 @@ the letters, so they are right after a crash, and after the database has been re
 """
 
 import time
-from collections.abc import Collection, Generator, Mapping
+from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import closing
 from copy import deepcopy
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 from deadletters.connectors import ConnectorError
 from queues.conf import conf
@@ -52,17 +52,24 @@ _CONSUMER_GUARANTEES = {
 Partition = tuple[str, int]
 
 
+class RecordPosition(NamedTuple):
+    offset: int
+    leader_epoch: int | None
+
+
 class TopicCursor(TypedDict):
     """How far a topic has been imported. Partitions are keyed by their number as text, because this is JSON.
 
     Attributes:
         id: Kafka's ID of the topic, which changes if the topic is recreated.
         offsets: The next offset of each partition.
+        last_records: The `RecordPosition` of the last record that was read from each partition.
         failed_at: The latest time of a failure in each partition, in seconds since the epoch.
     """
 
     id: str
     offsets: dict[str, int]
+    last_records: dict[str, Sequence[Any]]
     failed_at: dict[str, float]
 
 
@@ -88,6 +95,9 @@ class Reader:
         self.errors: list[str] = []
         self.destination_errors: list[str] = []
         self.has_open_transaction = False
+        self._starts: dict[Partition, int] = {}
+        self._unverified: dict[Partition, RecordPosition] = {}
+        """The last imported record of each partition, until this pass has read it again."""
         self._connection_errors = ConnectionErrors()
         self._config = {**config, "error_cb": self._connection_errors}
 
@@ -122,14 +132,14 @@ class Reader:
                 admin.poll(0)
                 self._add_error(topic, error.args[0])
         partitions = [(topic, each.id) for topic, found in descriptions.items() for each in found.partitions]
-        starts = self._list_offsets(admin, partitions, OffsetSpec.earliest(), IsolationLevel.READ_UNCOMMITTED)
-        written = self._list_offsets(admin, starts, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
+        self._starts = self._list_offsets(admin, partitions, OffsetSpec.earliest(), IsolationLevel.READ_UNCOMMITTED)
+        written = self._list_offsets(admin, self._starts, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
         committed = self._list_offsets(admin, written, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
 
         for topic, description in descriptions.items():
             self._check_identity(topic, str(description.topic_id))
         for partition, end in committed.items():
-            self._check_offset(partition, starts[partition], max(end, written[partition]))
+            self._check_offset(partition, max(end, written[partition]))
             self.has_open_transaction |= end < written[partition]
             if self._get_offset(partition) < end:
                 self.ends[partition] = end
@@ -158,13 +168,12 @@ class Reader:
                 f'The topic "{topic}" was recreated, and is imported from its beginning. Records that the old topic '
                 "got after its last import are lost."
             )
-        self.topics[topic] = TopicCursor(id=topic_id, offsets={}, failed_at={})
+        self.topics[topic] = TopicCursor(id=topic_id, offsets={}, last_records={}, failed_at={})
 
-    def _check_offset(self, partition: Partition, start: int, end: int) -> None:
+    def _check_offset(self, partition: Partition, end: int) -> None:
         """Move a saved offset that is outside of its partition to the start."""
-        topic, number = partition
-        offsets = self.topics[topic]["offsets"]
-        offset = offsets.setdefault(str(number), start)
+        (topic, number), start = partition, self._starts[partition]
+        offset = self.topics[topic]["offsets"].setdefault(str(number), start)
         if offset < start:
             self._add_loss(
                 f'Kafka deleted up to {start - offset:,} records of "{topic}" before they were imported (partition '
@@ -177,7 +186,12 @@ class Reader:
             )
         else:
             return
-        offsets[str(number)] = start
+        self._rewind(partition)
+
+    def _rewind(self, partition: Partition) -> None:
+        topic, number = partition
+        self.topics[topic]["offsets"][str(number)] = self._starts[partition]
+        self.topics[topic]["last_records"].pop(str(number), None)
 
     def read(self, batch_size: int) -> Generator[list[Message], None, None]:
         """Yield the pending records in batches. At each yield, `cursor` is that after the batch."""
@@ -185,15 +199,25 @@ class Reader:
             return
         config = {**_CONSUMER_DEFAULTS, **self._config, **_CONSUMER_GUARANTEES}
         with closing(_create_client(Consumer, config)) as consumer:
-            consumer.assign([TopicPartition(*partition, self._get_offset(partition)) for partition in self.ends])
+            consumer.assign([TopicPartition(*partition, self._choose_start(partition)) for partition in self.ends])
             while self.ends:
                 yield self._read_batch(consumer, batch_size)
+
+    def _choose_start(self, partition: Partition) -> int:
+        """Return the offset of the last imported record, to verify it, unless retention has deleted that record."""
+        topic, number = partition
+        if saved := self.topics[topic]["last_records"].get(str(number)):
+            last = RecordPosition(*saved)
+            if last.offset >= self._starts[partition]:
+                self._unverified[partition] = last
+                return last.offset
+        return self._get_offset(partition)
 
     def _read_batch(self, consumer: Consumer, batch_size: int) -> list[Message]:
         records: list[Message] = []
         size, deadline = 0, time.monotonic() + SILENCE_SECONDS
         while self.ends and len(records) < batch_size and size < BATCH_BYTES:
-            if (event := consumer.poll(POLL_SECONDS)) is not None and self._advance(event):
+            if (event := consumer.poll(POLL_SECONDS)) is not None and self._advance(consumer, event):
                 records.append(event)
                 size += len(event)
             if time.monotonic() > deadline:
@@ -203,8 +227,8 @@ class Reader:
                 break
         return records
 
-    def _advance(self, event: Message) -> bool:
-        """Update the cursor. Return True for a record, and False for the end of a partition or an error."""
+    def _advance(self, consumer: Consumer, event: Message) -> bool:
+        """Update the cursor. Return True for a new record, and False for the end of a partition or an error."""
         topic, number, offset, error = event.topic(), event.partition(), event.offset(), event.error()
         # An error without a partition concerns the unused consumer group, or a connection that librdkafka reopens.
         if topic is None or number is None or (topic, number) not in self.ends:
@@ -213,10 +237,33 @@ class Reader:
             self._add_error(topic, error or KafkaError(KafkaError._BAD_MSG))
             del self.ends[topic, number]
             return False
+        if not error:
+            position = RecordPosition(offset, event.leader_epoch())
+            if last := self._unverified.pop((topic, number), None):
+                if position.leader_epoch != last.leader_epoch:
+                    self._restart_replaced(consumer, (topic, number))
+                    return False
+                if position == last:
+                    return False
+            self.topics[topic]["last_records"][str(number)] = position
         next_offset = self.topics[topic]["offsets"][str(number)] = offset if error else offset + 1
         if next_offset >= self.ends[topic, number]:
             del self.ends[topic, number]
         return not error
+
+    def _restart_replaced(self, consumer: Consumer, partition: Partition) -> None:
+        """Read a partition again whose last imported record is gone, and which has had another leader since.
+
+        A leader that lacks some records, as after an unclean election, gives their offsets to new ones. Only an
+        offset together with its leader epoch identifies a record and all before it (KIP-101).
+        """
+        topic, number = partition
+        self._add_loss(
+            f'Partition {number} of "{topic}" no longer has the last record that was imported, and other records may '
+            "have taken its place. It is imported again from its beginning."
+        )
+        self._rewind(partition)
+        consumer.seek(TopicPartition(topic, number, self._starts[partition]))
 
     def _get_offset(self, partition: Partition) -> int:
         topic, number = partition

@@ -1,5 +1,6 @@
 """What only a real Kafka can show: kills, timeouts, TLS, ACLs, retention, transactions and refused records."""
 
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -159,6 +160,48 @@ def test_recreated_topic_shows_on_sources_and_loses_no_new_record(kafka, kafka_b
     assert len(import_from_source()) == 3
     health, text = read_sources()
     assert (health, "recreated" in text) == ("warning", True)
+
+
+def test_records_that_replace_imported_ones_get_letters(kafka, kafka_broker, read_sources, tmp_path):
+    """An older copy of the partitions takes the place of a replica that wins an unclean leader election."""
+    directories = [kafka_broker.directory / "data" / f"{kafka.dead_letter_topic}-{number}" for number in (0, 1, 2)]
+
+    def write(*values, partition):
+        for value in values:
+            kafka.fail(value, partition=partition)
+
+    write(b"kept", partition=0)
+    for directory in directories[:2]:
+        shutil.copytree(directory, tmp_path / directory.name)
+    write(b"lost-0", b"lost-1", partition=0)
+    write(b"lost-2", b"lost-3", partition=1)
+    write(b"intact", partition=2)
+    import_from_source()
+    kafka_broker.kill()
+    try:
+        for directory in directories[:2]:
+            shutil.rmtree(directory)
+            shutil.copytree(tmp_path / directory.name, directory)
+    finally:
+        kafka_broker.start()
+
+    kafka.producer = Producer({"bootstrap.servers": kafka.servers})
+    write(b"new-0", b"new-1", b"new-2", partition=0)
+    write(b"new-3", partition=2)
+    # In partition 1, the marker of a commit gets the offset of the last imported record.
+    producer = Producer({"bootstrap.servers": kafka.servers, "transactional.id": kafka.topic, "log_level": 0})
+    producer.init_transactions(TIMEOUT)
+    for value in (b"new-4", b"new-5"):
+        producer.begin_transaction()
+        producer.produce(kafka.dead_letter_topic, value, partition=1)
+        producer.commit_transaction(TIMEOUT)
+
+    eventually(lambda: import_from_source() and not ConnectorState.objects.get().has_backlog, "the import catches up")
+
+    expected = [b"intact", b"kept", *(b"lost-%d" % n for n in range(4)), *(b"new-%d" % n for n in range(6))]
+    assert sorted(bytes(letter.envelope_raw) for letter in import_from_source()) == expected
+    health, text = read_sources()
+    assert (health, [f"Partition {number} " in text for number in range(3)]) == ("warning", [True, True, False])
 
 
 def test_only_committed_records_are_imported(kafka):
