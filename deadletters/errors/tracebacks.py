@@ -1,7 +1,7 @@
 """Split an error text for display: outermost exception first, with library frames marked for collapsing.
 
-Python prints the outermost exception last and the drainer stores it first; both orders are understood. Any other
-text is returned unchanged. Fingerprints use the separate parsers in `common.stack_traces`.
+Python prints the outermost exception last and the drainer stores it first; both orders are understood, and so
+are Java's stack traces. Any other text is returned unchanged. Fingerprints use the parsers in `common.stack_traces`.
 """
 
 import re
@@ -9,8 +9,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import groupby, pairwise
+from operator import itemgetter
 
 from deadletters.common.failures.frames import find_application_path, is_application_file
+from deadletters.common.stack_traces import java
 
 _GROUP_MARGIN = re.compile(r"^ *(?:[|+] ?)+")
 _FRAME = re.compile(r'\s*File "(?P<file>[^"]+)", line (?P<line>\d+)(?:, in (?P<function>.+))?')
@@ -22,6 +24,8 @@ _OTHER_LIBRARY_PATH = re.compile(r"[\\/](?:node_modules|vendor|gems|pkg[\\/]mod)
 _MAX_FRAME_LENGTH = 1_000
 _HEADER = re.compile(r"(?:Exception Group )?Traceback \(most recent call last\):$")
 _REPEATED_FRAME = re.compile(r"\s*\[Previous line repeated \d+ more times?\]$")
+_SHARED_JAVA_FRAMES = re.compile(r"\s*\.\.\. \d+ (?:more|common frames omitted)$")
+_JAVA_CAUSE = "Caused by: "
 _GROUP_MEMBER = re.compile(r"\+(?:-\+)?-{10,} (?:\d+|\.\.\.) -{10,}$")
 
 
@@ -79,7 +83,9 @@ class ChainedException:
 
 
 def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[ChainedException]:
-    """Split an error text into its chained exceptions, outermost first. Every non-blank line is preserved.
+    """Split an error text into its chained exceptions, outermost first.
+
+    Every non-blank line is preserved, except that a relation replaces the "Caused by: " before a Java exception.
 
     Args:
         text: The error text.
@@ -87,6 +93,8 @@ def split_traceback(text: str, in_app_paths: Sequence[str] = ()) -> list[Chained
     """
     lines = text.split("\n")
     start = next((index for index, line in enumerate(lines) if _HEADER.match(_GROUP_MARGIN.sub("", line))), len(lines))
+    if start == len(lines) and any(map(java.FRAME.match, lines)):
+        return _split_java(lines)
     summary = "\n".join(lines[:start]).strip()
     frames = [
         (frame["file"], frame["function"] or "", source)
@@ -182,6 +190,37 @@ def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[t
         else:
             blocks.append((PartKind.SEPARATOR if _parse_separator(line) else PartKind.TEXT, [line]))
     return blocks
+
+
+def _split_java(lines: Sequence[str]) -> list[ChainedException]:
+    """Split the output of `Throwable.printStackTrace`. A suppressed exception stays with the one that has it."""
+    sections: list[list[str]] = [[]]
+    for line in lines:
+        if sections[-1] and line.startswith(_JAVA_CAUSE):
+            sections.append([line.removeprefix(_JAVA_CAUSE)])
+        else:
+            sections[-1].append(line)
+
+    chain = []
+    for section in sections:
+        start = next((index for index, line in enumerate(section) if java.FRAME.match(line)), len(section))
+        frames = section[start:]
+        kinds = list(map(_classify_java_line, frames))
+        if kinds and section is sections[-1] and PartKind.IN_APP not in kinds:
+            kinds[0] = PartKind.IN_APP  # Without any application frame, show the frame that threw the root cause.
+        parts = _split_message(section[:start])
+        for kind, run in groupby(zip(kinds, frames, strict=True), key=itemgetter(0)):
+            texts = [line for _, line in run]
+            count = sum(1 for line in texts if java.FRAME.match(line))
+            parts.append(TracebackPart(kind=kind if count else PartKind.TEXT, text="\n".join(texts), frames=count))
+        chain.append(ChainedException(relation=Relation.INNER if chain else Relation.NONE, parts=parts))
+    return chain
+
+
+def _classify_java_line(line: str) -> PartKind:
+    if java.find_application_method(line):
+        return PartKind.IN_APP
+    return PartKind.LIBRARY if java.FRAME.match(line) or _SHARED_JAVA_FRAMES.match(line) else PartKind.TEXT
 
 
 def _split_message(lines: Sequence[str]) -> list[TracebackPart]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from deadletters.common.stack_traces.base import ParsedException, find_exception, parse_exception_line, with_frames
 
 # at java.base/java.util.Objects.requireNonNull(Objects.java:209)
-_FRAME = re.compile(r"\s*at (?P<method>[^\s(]+)\((?:[\w$-]+\.[a-z]+(?::-?\d+)?|Native Method|Unknown Source)\)")
+FRAME = re.compile(r"\s*at (?P<method>[^\s(]+)\((?:[\w$-]+\.[a-z]+(?::-?\d+)?|Native Method|Unknown Source)\)")
 _THREAD_PREFIX = re.compile(r'^Exception in thread "[^"]*" ')
 _LIBRARY = re.compile(
     r"(?:javax?|jakarta|jdk|sun|kotlinx?|scala|groovy|clojure|akka|reactor|feign|okhttp3|okio|retrofit2|oracle"
@@ -21,7 +21,7 @@ _GENERATED_NUMBER = re.compile(r"\$\d+")
 
 def parse(lines: Sequence[str]) -> list[ParsedException]:
     """Return the last "Caused by" exception, or the only exception."""
-    start = next((index for index, line in enumerate(lines) if _FRAME.match(line)), None)
+    start = next((index for index, line in enumerate(lines) if FRAME.match(line)), None)
     if start is None:
         return []
     root_cause = find_exception([_THREAD_PREFIX.sub("", line) for line in lines[:start]])
@@ -38,9 +38,15 @@ def parse(lines: Sequence[str]) -> list[ParsedException]:
         if is_cause:
             root_cause = parse_exception_line(text.removeprefix("Caused by: "))
             stacks.append([])
-        elif (match := _FRAME.match(text)) and not _PROXY.search(match["method"]):
-            method = match["method"].rpartition("/")[2]  # Remove the class loader and module.
-            if not _LIBRARY.match(method):
-                stacks[-1].append(_GENERATED_NUMBER.sub("", method))
+        elif method := find_application_method(text):
+            stacks[-1].append(_GENERATED_NUMBER.sub("", method))
     # A cause omits the frames that it shares with its wrapper ("... 12 more"), so continue with the wrapper's.
     return [with_frames(root_cause, (frame for stack in reversed(stacks) for frame in stack))]
+
+
+def find_application_method(line: str) -> str:
+    """Return the method that a line names, or "" unless it is a frame of the application's own code."""
+    if not (match := FRAME.match(line)) or _PROXY.search(match["method"]):
+        return ""
+    method = match["method"].rpartition("/")[2]  # Remove the class loader and module.
+    return "" if _LIBRARY.match(method) else method

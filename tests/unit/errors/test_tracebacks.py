@@ -173,3 +173,31 @@ def test_cause_with_same_message_is_marked_repeated():
         False,
         False,
     ]
+
+
+def test_java_trace_shows_its_causes_and_the_applications_frames():
+    lines = [
+        "org.springframework.kafka.listener.ListenerExecutionFailedException: Listener failed",
+        "\tat org.springframework.kafka.listener.Container.invoke(Container.java:9)",
+        "\tat java.base/java.lang.Thread.run(Thread.java:840)",
+        "Caused by: shop.CardDeclined: The card",
+        "was declined",
+        "\tat shop.Billing.charge(Billing.java:42)",
+        "\tat shop.Billing$$SpringCGLIB$$0.charge(Unknown Source)",
+        "\t... 2 more",
+        "\tSuppressed: java.io.IOException: Closed",
+        "Caused by: java.net.ConnectException: Refused",
+        "\tat java.base/sun.nio.ch.Net.connect0(Native Method)",
+        "\tat java.base/sun.nio.ch.Net.connect(Net.java:579)",
+    ]
+
+    chain = split_traceback("\n".join(lines))
+
+    assert [exception.relation for exception in chain] == [Relation.NONE, Relation.INNER, Relation.INNER]
+    assert [[(part.kind, part.frames) for part in exception.parts] for exception in chain] == [
+        [("message", 0), ("library", 2)],
+        [("message", 0), ("text", 0), ("in-app", 1), ("library", 1), ("text", 0)],
+        [("message", 0), ("in-app", 1), ("library", 1)],
+    ]
+    shown = "\n".join(part.text for exception in chain for part in exception.parts)
+    assert shown.split("\n") == [line.removeprefix("Caused by: ") for line in lines]
