@@ -201,7 +201,7 @@ def _split_java(lines: Sequence[str]) -> list[ChainedException]:
         else:
             sections[-1].append(line)
 
-    chain = []
+    chain: list[ChainedException] = []
     for section in sections:
         start = next((index for index, line in enumerate(section) if java.FRAME.match(line)), len(section))
         frames = section[start:]
