@@ -54,29 +54,27 @@ class Uploader:
         """The IDs of the records that wait until the others have had their turn."""
 
     def send(self, read_batches: Callable[[], Iterable[list[Record]]], seconds: float) -> bool:
-        """Send until `seconds` have passed. Return True if no records are due. Raises DashboardError."""
+        """Send until `seconds` have passed. Return False if the time ran out. Raises DashboardError."""
         deadline = time.monotonic() + seconds
         for _ in range(2 if self.skipped else 1):
             for records in read_batches():
-                while records := self._select_due(records):  # A request can set a failure aside.
-                    size = self._choose_size(records)
-                    if self._send_batch(records[:size]):
-                        del records[:size]
+                remaining = {record["record_id"]: record for record in records}
+                while due := list(filter(self._is_due, remaining.values())):
+                    batch = due[: self._choose_size(due)]
+                    if self._send_batch(batch):
+                        for record in batch:
+                            del remaining[record["record_id"]]
                     if time.monotonic() > deadline:
                         return False
             self.skipped.clear()
         self.limit, self.failure_count = BATCH_SIZE, 0
         return True
 
-    def _select_due(self, records: list[Record]) -> list[Record]:
-        """Leave out the skipped records, and each that would overtake the record that it `follows`."""
-        due: dict[str, Record] = {}
-        for record in records:
-            earlier_id = record.get("follows")
-            is_early = isinstance(earlier_id, str) and earlier_id not in due and self.is_unsent(earlier_id)
-            if not is_early and record["record_id"] not in self.skipped:
-                due[record["record_id"]] = record
-        return list(due.values())
+    def _is_due(self, record: Record) -> bool:
+        # An ending waits for its failure. In one request, the dashboard could refuse the failure and store the ending.
+        failure_id = record.get("after")
+        is_early = isinstance(failure_id, str) and self.is_unsent(failure_id)
+        return not is_early and record["record_id"] not in self.skipped
 
     def _choose_size(self, records: list[Record]) -> int:
         """Return how many records the next request takes. A suspect is sent alone."""

@@ -132,7 +132,7 @@ class Deliveries:
             record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
             # If the record overtook the task's failure, and the machine were then lost, there would be no letter.
             if failure_id := self.capture.failure_ids.get(task_id):
-                record["follows"] = failure_id
+                record["after"] = failure_id
             self.capture.spool.add(record)
             if _has_run_long(delivery.request()):
                 self.long_tasks.add(task_name)

@@ -84,7 +84,7 @@ class Spool:
 
         The record outlives the process. With `sync`, it also outlives a power cut. Otherwise it is about to be sent,
         and waiting for the disk would hold up the whole worker. A failure is sent in order, at the pace that the
-        dashboard sets, unless it ends a recovery. So is a record that `follows` the ID of another.
+        dashboard sets, unless it ends a recovery. So is an ending whose field `after` has the ID of a failure.
         """
         name, content = create_record_id(), json.dumps(record).encode()
         limit = self.max_bytes * (1 if record["kind"] == "failure" else RESERVE)
@@ -105,7 +105,7 @@ class Spool:
             self._note_write_error(error)
         self._size += len(content)
         self.waiting_count += 1
-        is_awaited = "follows" not in record and (record["kind"] != "failure" or record.get("token"))
+        is_awaited = "after" not in record and (record["kind"] != "failure" or record.get("token"))
         if is_awaited and len(self._awaited) < MAX_AWAITED:
             self._awaited[name] = record["kind"]
         return name

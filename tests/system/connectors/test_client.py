@@ -134,6 +134,7 @@ class Service:
         self.app, self.hostname, self.requests = app, "celery@test", []
         self.deliveries = Deliveries(self.capture, app, self.hostname)
         self.reporter = Reporter(self.capture, self.dashboard, self)
+        self.reporter.heartbeat_phase = time.monotonic()  # The second heartbeat is then a whole interval away.
 
     def get_queues(self):
         return [self.queue]
@@ -546,6 +547,18 @@ def test_dashboard_keeps_its_copy_of_a_task_while_the_failure_is_set_aside(start
     assert service.step() is None
     assert task_id in list_identities()
     assert (TaskDelivery.objects.get().record, service.capture.spool.has_records()) == (None, False)
+
+
+def test_ending_is_not_sent_with_a_failure_that_the_dashboard_then_refuses(start, proxy):
+    service = start()
+    delivery = service.run_task("1")
+    service.step()
+    service.capture.failure_ids["1"] = service.capture.spool.add({"kind": "failure", "id": "1"})
+    service.deliveries.end(delivery, "FAILURE")
+
+    assert service.step() is None
+
+    assert (service.capture.spool.refused_count, TaskDelivery.objects.get().record is not None) == (1, True)
 
 
 def test_heartbeats_and_claims_that_must_wait_hold_up_no_failure(start, proxy):
