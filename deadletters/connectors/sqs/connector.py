@@ -244,13 +244,7 @@ class SQSConnector(BrokerConnector):
                 raise PublishUnconfirmed(f"SQS did not confirm the message: {error}") from error
             raise NotReady(f"SQS cannot be reached: {error}") from error
         except exceptions.ClientError as error:
-            if _get_code(error) in _TEMPORARY:
-                raise NotReady(f"SQS is not accepting requests: {error}") from error
-            if _get_code(error) in _MISSING_QUEUE:
-                raise Terminal(f'There is no SQS queue "{message.destination}". Choose another destination.') from error
-            if error.response["ResponseMetadata"]["HTTPStatusCode"] < HTTPStatus.INTERNAL_SERVER_ERROR:
-                raise Terminal(f"SQS refused the message: {error}") from error
-            raise
+            raise _translate_send_error(error, message.destination, was_sent=is_sending) from error
 
     def close(self) -> None:
         while self._clients:
@@ -275,6 +269,18 @@ class SQSConnector(BrokerConnector):
             owner = {"QueueOwnerAWSAccountId": self.account_id} if self.account_id else {}
             self._urls[queue] = self._get_client().get_queue_url(QueueName=queue, **owner)["QueueUrl"]
         return self._urls[queue]
+
+
+def _translate_send_error(error: exceptions.ClientError, queue: str, *, was_sent: bool) -> Exception:
+    if _get_code(error) in _TEMPORARY:
+        return NotReady(f"SQS is not accepting requests: {error}")
+    if _get_code(error) in _MISSING_QUEUE:
+        return Terminal(f'There is no SQS queue "{queue}". Choose another destination.')
+    if error.response["ResponseMetadata"]["HTTPStatusCode"] < HTTPStatus.INTERNAL_SERVER_ERROR:
+        return Terminal(f"SQS refused the message: {error}")
+    if was_sent:  # SQS may have stored the message before it failed.
+        return PublishUnconfirmed(f"SQS did not confirm the message: {error}")
+    return NotReady(f"SQS cannot be reached: {error}")
 
 
 def _get_source_queue(system_attributes: Mapping[str, Any]) -> str:

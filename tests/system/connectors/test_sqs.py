@@ -4,12 +4,15 @@ import json
 from base64 import b64decode
 
 import pytest
+from botocore.exceptions import ClientError
 from celery import Celery
+from django.db.models.functions import Now
 
 from deadletters.connectors import TOKEN_HEADER
 from deadletters.connectors.registry import get_connector
 from deadletters.connectors.sqs.connector import NO_ROOM_WARNING
 from deadletters.models import ConnectorState, RecoveryStatus
+from queues.models import OutboxMessage
 from tests.support.connectors import import_from_source, recover_all, recover_and_drain
 from tests.support.draining import drain
 
@@ -134,6 +137,23 @@ def test_refused_message_reopens_its_letter_with_the_reason(sqs, lea):
     letter = recover_and_drain(import_from_source()[0], lea)
 
     assert (letter.recovery_status, "1024" in letter.refusal) == (RecoveryStatus.HELD, True)
+
+
+@pytest.mark.slow
+def test_server_error_is_an_unknown_outcome(sqs, lea):
+    def fail(**_arguments):
+        raise ClientError({"Error": {"Code": "InternalError"}, "ResponseMetadata": {"HTTPStatusCode": 500}}, "Send")
+
+    bodies = sqs.add_failures(1)
+    (letter,) = import_from_source()
+    get_connector("source")._get_client(attempts=1).meta.events.register("after-call.sqs.SendMessage", fail)
+
+    recover_and_drain(letter, lea)
+    OutboxMessage.objects.update(scheduled_for=Now())
+    drain("wh_outbox")
+
+    letter.refresh_from_db()
+    assert (letter.recovery_status, sqs.take_redelivered()) == (RecoveryStatus.HELD, bodies)
 
 
 @pytest.mark.slow
