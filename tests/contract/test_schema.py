@@ -162,7 +162,8 @@ def test_log_partitions_exist_three_months_ahead():
 
     assert len(bounds) >= 4
     assert not any("DEFAULT" in bound for (bound,) in bounds)
-    assert fetch_all("SELECT * FROM queues_create_log_partitions(3)") == [(0, 0, None)]
+    migrated_at = "(SELECT min(applied) FROM django_migrations)"  # A new month may have begun since.
+    assert fetch_all(f"SELECT * FROM queues_create_log_partitions(3, {migrated_at})") == [(0, 0, None)]
 
 
 @pytest.mark.django_db
