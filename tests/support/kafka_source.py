@@ -1,5 +1,6 @@
 """A consumer's topics on Kafka, or on librdkafka's mock cluster, which needs no Java."""
 
+import itertools
 import socket
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
@@ -23,6 +24,7 @@ TRACE = (
     "\tat shop.Billing.charge(Billing.java:42)\n"
 )
 Headers = Sequence[tuple[Any, Any]]
+_offsets = itertools.count()
 
 
 class MockAdminClient(AdminClient):
@@ -46,12 +48,12 @@ def run_mock_cluster() -> Iterator[str]:
 
 
 def build_spring_headers(topic: str, group: str = "billing") -> list[tuple[str, Any]]:
-    """Return the headers that Spring's dead-letter recoverer appends."""
+    """Return the headers that Spring's dead-letter recoverer appends, each time for another record."""
     return [
         ("kafka_dlt-exception-stacktrace", TRACE),
         ("kafka_dlt-original-topic", topic),
         ("kafka_dlt-original-partition", pack(">i", 1)),
-        ("kafka_dlt-original-offset", pack(">q", 7)),
+        ("kafka_dlt-original-offset", pack(">q", next(_offsets))),
         ("kafka_dlt-original-consumer-group", group),
     ]
 

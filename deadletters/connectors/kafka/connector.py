@@ -18,7 +18,7 @@ from deadletters.connectors import TOKEN_HEADER, Batch, ConnectorError, Imported
 from deadletters.connectors.base import Route
 from deadletters.connectors.brokers import BrokerConnector
 from deadletters.connectors.frameworks import get_message_type
-from deadletters.connectors.kafka.consumers import ListedConsumer, parse_topics
+from deadletters.connectors.kafka.consumers import ListedConsumer, is_topic_name, parse_topics
 from deadletters.connectors.kafka.headers import (
     Diagnosis,
     Pairs,
@@ -55,6 +55,16 @@ UNKNOWN_RECOVERY_WARNING = LetterWarning(
     WarningCode.HAS_COPY,
     "This record is a recovery of a letter that was purged, or was restored from an earlier backup. If that letter "
     "still exists, recover only one of the two.",
+)
+UNKNOWN_GROUP_WARNING = LetterWarning(
+    WarningCode.HAS_COPY,
+    "This record is a recovery of another letter, and does not say in which consumer group it has failed. If it is "
+    "the group of that letter, recover only one of the two.",
+)
+READ_AGAIN_WARNING = LetterWarning(
+    WarningCode.HAS_COPY,
+    "This record was found when its partition was imported again. It may have had a letter that was recovered and "
+    "then purged.",
 )
 UNREADABLE_HEADERS_WARNING = LetterWarning(
     WarningCode.OTHER, "The name of a header is not valid UTF-8, so no header could be read. Recovery sends none."
@@ -122,7 +132,7 @@ class KafkaConnector(BrokerConnector):
         reader = self._open_reader(cursor)
         with closing(reader.read(BATCH_SIZE)) as batches:
             for records in batches:
-                messages = [self._convert(record, reader.topics) for record in records]
+                messages = [self._convert(record, reader) for record in records]
                 yield Batch(messages=_warn_of_copies(messages), cursor=reader.cursor, warnings=reader.warnings)
         yield Batch(cursor=reader.cursor, warnings=reader.warnings, is_incomplete=reader.has_open_transaction)
         if reader.errors:  # They did not stop the import of the other topics.
@@ -134,33 +144,37 @@ class KafkaConnector(BrokerConnector):
         reader.find_pending(self.queues, destinations)
         return reader
 
-    def _convert(self, record: "Message", cursors: Mapping[str, TopicCursor]) -> ImportedMessage:
+    def _convert(self, record: "Message", reader: Reader) -> ImportedMessage:
         topic, key, value, warnings = str(record.topic()), record.key(), record.value(), [MAY_NOT_RETURN_WARNING]
         if (pairs := _read_headers(record)) is None:
             pairs, warnings = [], [*warnings, UNREADABLE_HEADERS_WARNING]
+        if reader.may_have_imported(record):
+            warnings.append(READ_AGAIN_WARNING)
         names, headers = [name for name, _value in pairs], to_mapping(pairs)
         latest = get_latest(headers)
-        diagnosis = diagnose(names, latest, value)
-        position = f"{topic}/{record.partition()}/{record.offset()}"
-        identity, token = position, None
-        message_type = diagnosis.type or get_message_type(latest) or diagnosis.topic or topic
-        if recovery := _read_recovery(latest):
-            # Frameworks copy headers to the records that a consumer writes, and other groups can read the same record.
-            is_same_consumer = diagnosis.group in ("", latest.get(GROUP_HEADER))
-            is_same_record = recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic)
-            if is_same_consumer and is_same_record:
-                token = latest.get(TOKEN_HEADER)
-                if diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
-                    identity, message_type = recovery.identity, recovery.type
-
+        diagnosis, recovery = diagnose(names, latest, value), _read_recovery(latest)
         headers = {name: each for name, each in headers.items() if name not in _OWN_HEADERS}
         properties = _build_properties(record, diagnosis, is_recovery=recovery is not None)
         kept = get_application_headers(headers)
         if len(order := [name for name in names if name in kept]) > 1:
             properties["header_order"] = order
-        route = self.update_route(Route(), topic, headers, properties)
+
+        position = f"{topic}/{record.partition()}/{record.offset()}"
         # A recreated topic repeats the offsets of the old one.
-        occurrence = f"{cursors[topic]['id']} {position} {record.timestamp()[1]}"
+        occurrence = f"{reader.topics[topic]['id']} {position} {record.timestamp()[1]}"
+        identity, variant = _identify_original(record, diagnosis, kept) or (position, occurrence)
+        token, message_type = None, diagnosis.type or get_message_type(latest) or diagnosis.topic or topic
+        # Frameworks copy headers to the records that a consumer writes, and other groups can read the same record.
+        if recovery and recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic):
+            groups = {consumer.group for consumer in self.consumers[topic] if consumer.topic == recovery.topic}
+            if not diagnosis.group and len(groups) > 1:
+                warnings.append(UNKNOWN_GROUP_WARNING)
+            elif diagnosis.group in ("", latest.get(GROUP_HEADER)):
+                token = latest.get(TOKEN_HEADER)
+                if diagnosis.topic:  # Without an origin, only an equal value shows that it is the same record.
+                    identity, message_type = recovery.identity, recovery.type
+
+        route = self.update_route(Route(), topic, headers, properties)
         message = ImportedMessage(
             body=value or b"",
             type=message_type,
@@ -168,14 +182,14 @@ class KafkaConnector(BrokerConnector):
             route=route,
             consumer_queue=diagnosis.topic or topic,
             identity=identity,
-            variant=occurrence,
+            variant=variant,
             token=token if isinstance(token, str) else None,
             failure_id=occurrence,
             headers=headers,
             properties=properties,
             failure=diagnosis.failure or Failure(message=f"A record without an error was found in {topic}."),
             reason=SourceReason.DEAD_LETTER_QUEUE,
-            failed_at=_choose_failure_time(record, diagnosis, cursors[topic]),
+            failed_at=_choose_failure_time(record, diagnosis, reader.topics[topic]),
             attempts=diagnosis.attempts,
             stream=None if key is None else f"{diagnosis.topic or topic} {key.hex()}",
             imported_from=topic,
@@ -253,6 +267,19 @@ def _read_headers(record: "Message") -> Pairs | None:
         return methodcaller("headers")(record) or []
     except (UnicodeDecodeError, SystemError):
         return None
+
+
+def _identify_original(record: "Message", diagnosis: Diagnosis, headers: Mapping[str, Any]) -> tuple[str, str] | None:
+    """Return the identity and the variant that all dead letters of one record in one consumer group share.
+
+    A consumer that stops before it has committed its offset dead-letters the record again. Any producer can write an
+    origin, and a recreated topic repeats its offsets, so the variant has all else that a recovery would send.
+    """
+    if not (diagnosis.group and is_topic_name(diagnosis.topic)) or None in (diagnosis.partition, diagnosis.offset):
+        return None
+    timestamp = diagnosis.timestamp if diagnosis.has_failure_time else record.timestamp()[1]
+    variant = repr((record.topic(), diagnosis.group, timestamp, record.key(), record.value() is None, headers))
+    return f"{diagnosis.topic}/{diagnosis.partition}/{diagnosis.offset}", variant
 
 
 def _warn_of_copies(messages: Sequence[ImportedMessage]) -> list[ImportedMessage]:

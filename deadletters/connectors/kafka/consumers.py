@@ -24,7 +24,7 @@ def parse_topics(topics: object) -> dict[str, list[ListedConsumer]]:
     if not (
         isinstance(topics, Mapping)
         and topics
-        and all(_is_topic(name) and isinstance(entries, list | tuple) for name, entries in topics.items())
+        and all(is_topic_name(name) and isinstance(entries, list | tuple) for name, entries in topics.items())
     ):
         raise ValueError('topics must map dead-letter topics to lists of consumers, as in {"orders-dlt": []}.')
     parsed = {name: list(dict.fromkeys(map(_parse_consumer, entries))) for name, entries in topics.items()}
@@ -46,7 +46,7 @@ def parse_topics(topics: object) -> dict[str, list[ListedConsumer]]:
 
 def _parse_consumer(entry: object) -> ListedConsumer:
     match entry:
-        case {"group": str(group), "topic": str(topic), **others} if group and _is_topic(topic):
+        case {"group": str(group), "topic": str(topic), **others} if group and is_topic_name(topic):
             replay_topic = others.get("replay_topic")
             if others == {"use_original_topic": True}:
                 return ListedConsumer(group, topic, topic)
@@ -55,10 +55,10 @@ def _parse_consumer(entry: object) -> ListedConsumer:
                     f'The replay topic of "{topic}" must be another topic. To send letters to every consumer group '
                     f'of "{topic}", set use_original_topic instead.'
                 )
-            if len(others) == 1 and _is_topic(replay_topic):
+            if len(others) == 1 and is_topic_name(replay_topic):
                 return ListedConsumer(group, topic, str(replay_topic))
     raise ValueError("A consumer in topics needs a group, a topic, and either a replay_topic or use_original_topic.")
 
 
-def _is_topic(name: object) -> bool:
+def is_topic_name(name: object) -> bool:
     return isinstance(name, str) and bool(_TOPIC_NAME.fullmatch(name))

@@ -46,6 +46,7 @@ class Diagnosis:
 
     Attributes:
         topic, partition, offset: Where the record was when it failed.
+        timestamp: Its timestamp there, in milliseconds.
         group: The consumer group in which it failed.
         type: The message type, if the framework records one with its failure.
         has_failure_time: The record's timestamp is the time of the failure, and not that of the original record.
@@ -56,6 +57,7 @@ class Diagnosis:
     topic: str = ""
     partition: int | None = None
     offset: int | None = None
+    timestamp: int | None = None
     group: str = ""
     type: str = ""
     attempts: int = 0
@@ -124,6 +126,7 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
             "topic": _get_text(latest, f"{prefix}topic"),
             "partition": _get_number(latest, f"{prefix}partition"),
             "offset": _get_number(latest, f"{prefix}offset"),
+            "timestamp": _get_number(latest, f"{prefix}timestamp"),
         }
     if prefix == _CONNECT:
         connector = _get_text(latest, f"{prefix}connector.name")

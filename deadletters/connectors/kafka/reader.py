@@ -53,6 +53,8 @@ Partition = tuple[str, int]
 
 
 class RecordPosition(NamedTuple):
+    """Identifies a record. A new leader that lacks some records gives their offsets to others (KIP-101)."""
+
     offset: int
     leader_epoch: int | None
 
@@ -64,12 +66,16 @@ class TopicCursor(TypedDict):
         id: Kafka's ID of the topic, which changes if the topic is recreated.
         offsets: The next offset of each partition.
         last_records: The `RecordPosition` of the last record that was read from each partition.
+        leader_epochs: The leader epoch of each partition when it was last read to its end.
+        rewound_from: The entry of `last_records` when a partition was last rewound to its start.
         failed_at: The latest time of a failure in each partition, in seconds since the epoch.
     """
 
     id: str
     offsets: dict[str, int]
     last_records: dict[str, Sequence[Any]]
+    leader_epochs: dict[str, int | None]
+    rewound_from: dict[str, Sequence[Any]]
     failed_at: dict[str, float]
 
 
@@ -78,9 +84,9 @@ class Reader:
 
     Attributes:
         topics: The cursors by topic. Those of topics that are no longer listed are kept.
-        losses: When each loss of records was noticed, by its description.
+        losses: Maps the warning about each loss of records to the time at which it was noticed.
         destination_errors: Why letters could not be sent to some topics.
-        ends: For each partition that has records to read, the offset at which this pass ends.
+        ends: The offset up to which this pass has yet to read each partition.
         errors: Why some topics cannot be read.
         has_open_transaction: Further records wait for a transaction to end.
     """
@@ -96,6 +102,7 @@ class Reader:
         self.destination_errors: list[str] = []
         self.has_open_transaction = False
         self._starts: dict[Partition, int] = {}
+        self._leader_epochs: dict[Partition, int | None] = {}
         self._unverified: dict[Partition, RecordPosition] = {}
         """The last imported record of each partition, until this pass has read it again."""
         self._connection_errors = ConnectionErrors()
@@ -132,21 +139,32 @@ class Reader:
                 admin.poll(0)
                 self._add_error(topic, error.args[0])
         partitions = [(topic, each.id) for topic, found in descriptions.items() for each in found.partitions]
-        self._starts = self._list_offsets(admin, partitions, OffsetSpec.earliest(), IsolationLevel.READ_UNCOMMITTED)
-        written = self._list_offsets(admin, self._starts, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
+        starts = self._list_offsets(admin, partitions, OffsetSpec.earliest(), IsolationLevel.READ_UNCOMMITTED)
+        written = self._list_offsets(admin, starts, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)
         committed = self._list_offsets(admin, written, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED)
 
         for topic, description in descriptions.items():
             self._check_identity(topic, str(description.topic_id))
-        for partition, end in committed.items():
-            self._check_offset(partition, max(end, written[partition]))
-            self.has_open_transaction |= end < written[partition]
-            if self._get_offset(partition) < end:
-                self.ends[partition] = end
+        for partition, (end, _epoch) in committed.items():
+            self._starts[partition] = starts[partition].offset
+            self._leader_epochs[partition] = written[partition].leader_epoch
+            self._check_offset(partition, max(end, written[partition].offset))
+            self.has_open_transaction |= end < written[partition].offset
+            self._plan_partition(partition, end)
+
+    def _plan_partition(self, partition: Partition, end: int) -> None:
+        """Have a partition read if it has new records or a new leader, starting with its last imported record."""
+        cursor, number = self.topics[partition[0]], str(partition[1])
+        last = RecordPosition(*saved) if (saved := cursor["last_records"].get(number)) else None
+        if last and last.offset >= self._starts[partition]:  # Otherwise, retention has deleted it.
+            self._unverified[partition] = last
+        has_new_leader = cursor["leader_epochs"].get(number) != self._leader_epochs[partition]
+        if self._get_offset(partition) < end or (partition in self._unverified and has_new_leader):
+            self.ends[partition] = end
 
     def _list_offsets(
         self, admin: AdminClient, partitions: Collection[Partition], spec: OffsetSpec, level: IsolationLevel
-    ) -> dict[Partition, int]:
+    ) -> dict[Partition, RecordPosition]:
         if not partitions:
             return {}
         request = {TopicPartition(*partition): spec for partition in partitions}
@@ -154,7 +172,8 @@ class Reader:
         offsets = {}
         for key, future in futures.items():
             try:
-                offsets[key.topic, key.partition] = future.result().offset
+                result = future.result()
+                offsets[key.topic, key.partition] = RecordPosition(result.offset, result.leader_epoch)
             except KafkaException as error:
                 self._add_error(key.topic, error.args[0])
         return offsets
@@ -168,7 +187,9 @@ class Reader:
                 f'The topic "{topic}" was recreated, and is imported from its beginning. Records that the old topic '
                 "got after its last import are lost."
             )
-        self.topics[topic] = TopicCursor(id=topic_id, offsets={}, last_records={}, failed_at={})
+        self.topics[topic] = TopicCursor(
+            id=topic_id, offsets={}, last_records={}, leader_epochs={}, rewound_from={}, failed_at={}
+        )
 
     def _check_offset(self, partition: Partition, end: int) -> None:
         """Move a saved offset that is outside of its partition to the start."""
@@ -189,9 +210,10 @@ class Reader:
         self._rewind(partition)
 
     def _rewind(self, partition: Partition) -> None:
-        topic, number = partition
-        self.topics[topic]["offsets"][str(number)] = self._starts[partition]
-        self.topics[topic]["last_records"].pop(str(number), None)
+        cursor, number = self.topics[partition[0]], str(partition[1])
+        cursor["offsets"][number] = self._starts[partition]
+        if last := cursor["last_records"].pop(number, None):
+            cursor["rewound_from"][number] = last
 
     def read(self, batch_size: int) -> Generator[list[Message], None, None]:
         """Yield the pending records in batches. At each yield, `cursor` is that after the batch."""
@@ -199,19 +221,18 @@ class Reader:
             return
         config = {**_CONSUMER_DEFAULTS, **self._config, **_CONSUMER_GUARANTEES}
         with closing(_create_client(Consumer, config)) as consumer:
-            consumer.assign([TopicPartition(*partition, self._choose_start(partition)) for partition in self.ends])
+            offsets = {partition: self._get_offset(partition) for partition in self.ends}
+            offsets |= {partition: last.offset for partition, last in self._unverified.items()}
+            consumer.assign([TopicPartition(*partition, offsets[partition]) for partition in self.ends])
             while self.ends:
                 yield self._read_batch(consumer, batch_size)
 
-    def _choose_start(self, partition: Partition) -> int:
-        """Return the offset of the last imported record, to verify it, unless retention has deleted that record."""
-        topic, number = partition
-        if saved := self.topics[topic]["last_records"].get(str(number)):
-            last = RecordPosition(*saved)
-            if last.offset >= self._starts[partition]:
-                self._unverified[partition] = last
-                return last.offset
-        return self._get_offset(partition)
+    def may_have_imported(self, record: Message) -> bool:
+        """Return True if a record is older than the position from which its partition was rewound."""
+        if not (saved := self.topics[str(record.topic())]["rewound_from"].get(str(record.partition()))):
+            return False
+        last = RecordPosition(*saved)
+        return (record.offset() or 0) <= last.offset and (record.leader_epoch() or 0) <= (last.leader_epoch or 0)
 
     def _read_batch(self, consumer: Consumer, batch_size: int) -> list[Message]:
         records: list[Message] = []
@@ -237,33 +258,26 @@ class Reader:
             self._add_error(topic, error or KafkaError(KafkaError._BAD_MSG))
             del self.ends[topic, number]
             return False
+        partition, cursor = (topic, number), self.topics[topic]
+        position = RecordPosition(offset, self._leader_epochs[partition] if error else event.leader_epoch())
+        if last := self._unverified.pop(partition, None):
+            if position.leader_epoch != last.leader_epoch:  # With the same leader, only compaction removes a record.
+                self._add_loss(
+                    f'Partition {number} of "{topic}" no longer has the last record that was imported, and other '
+                    "records may have taken its place. It is imported again from its beginning."
+                )
+                self._rewind(partition)
+                consumer.seek(TopicPartition(topic, number, self._starts[partition]))
+                return False
+            if position == last and not error:
+                return False
         if not error:
-            position = RecordPosition(offset, event.leader_epoch())
-            if last := self._unverified.pop((topic, number), None):
-                if position.leader_epoch != last.leader_epoch:
-                    self._restart_replaced(consumer, (topic, number))
-                    return False
-                if position == last:
-                    return False
-            self.topics[topic]["last_records"][str(number)] = position
-        next_offset = self.topics[topic]["offsets"][str(number)] = offset if error else offset + 1
-        if next_offset >= self.ends[topic, number]:
-            del self.ends[topic, number]
+            cursor["last_records"][str(number)] = position
+        next_offset = cursor["offsets"][str(number)] = offset if error else offset + 1
+        if next_offset >= self.ends[partition]:
+            cursor["leader_epochs"][str(number)] = self._leader_epochs[partition]
+            del self.ends[partition]
         return not error
-
-    def _restart_replaced(self, consumer: Consumer, partition: Partition) -> None:
-        """Read a partition again whose last imported record is gone, and which has had another leader since.
-
-        A leader that lacks some records, as after an unclean election, gives their offsets to new ones. Only an
-        offset together with its leader epoch identifies a record and all before it (KIP-101).
-        """
-        topic, number = partition
-        self._add_loss(
-            f'Partition {number} of "{topic}" no longer has the last record that was imported, and other records may '
-            "have taken its place. It is imported again from its beginning."
-        )
-        self._rewind(partition)
-        consumer.seek(TopicPartition(topic, number, self._starts[partition]))
 
     def _get_offset(self, partition: Partition) -> int:
         topic, number = partition

@@ -121,6 +121,46 @@ def test_other_record_with_copied_headers_gets_its_own_letter(source, lea, diffe
     ]
 
 
+def test_record_that_is_dead_lettered_twice_has_one_letter(source, lea):
+    """A consumer that stops between writing the dead letter and committing its offset fails on the record again."""
+    headers = build_spring_headers(source.topic)
+    source.write(b"{}", b"k", headers)
+    source.write(b"{}", b"k", headers)
+    (letter,) = import_from_source()
+    assert letter.occurrence_count == 2
+
+    recover_and_drain(letter, lea)
+    confirm_recovery(dict(source.consume()[0].headers())["deadletters-token"].decode(), consumer_group="billing")
+    source.write(b"{}", b"k", headers)
+
+    (letter,) = import_from_source()
+    assert "done_before" in list_warning_codes(letter)
+
+
+def test_records_that_only_claim_the_same_origin_have_their_own_letters(source):
+    headers, group = build_spring_headers(source.topic), "kafka_dlt-original-consumer-group"
+    differences = [(group, "audit"), (group, ""), (group, ""), ("tenant", "b"), ("kafka_dlt-original-timestamp", b"1")]
+    for value, key in [(b"{}", b"k"), (b"[]", b"k"), (b"{}", b"other"), (b"", b"k"), (None, b"k")]:
+        source.write(value, key, headers)
+    for header in differences:
+        source.write(b"{}", b"k", [*headers, header])
+
+    assert [letter.occurrence_count for letter in import_from_source()] == [1] * 10
+
+
+def test_failure_without_a_group_does_not_reopen_the_letter_of_one_of_several_groups(source, list_consumers, lea):
+    list_consumers(build_original_consumer(source), build_original_consumer(source, "audit"))
+    source.fail(b"{}", b"k")
+    recover_and_drain(import_from_source()[0], lea)
+    (record,) = source.consume(source.topic)
+
+    source.write(b"{}", b"k", record.headers() + build_spring_headers(source.topic, ""))
+
+    first, second = import_from_source()
+    assert (first.recovery_status, second.destination) == (RecoveryStatus.REDELIVERED, None)
+    assert "has_copy" in list_warning_codes(second)
+
+
 def test_shared_dead_letter_topic_sends_each_letter_to_its_own_group(source, list_consumers):
     list_consumers(source.consumer, {"group": "audit", "topic": source.topic, "replay_topic": "audit-replay"})
     for group in ("billing", "audit", "unlisted", ""):

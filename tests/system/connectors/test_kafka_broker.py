@@ -164,22 +164,24 @@ def test_recreated_topic_shows_on_sources_and_loses_no_new_record(kafka, kafka_b
 
 def test_records_that_replace_imported_ones_get_letters(kafka, kafka_broker, read_sources, tmp_path):
     """An older copy of the partitions takes the place of a replica that wins an unclean leader election."""
-    directories = [kafka_broker.directory / "data" / f"{kafka.dead_letter_topic}-{number}" for number in (0, 1, 2)]
+    directories = [kafka_broker.directory / "data" / f"{kafka.dead_letter_topic}-{number}" for number in (0, 1, 3)]
 
     def write(*values, partition):
         for value in values:
             kafka.fail(value, partition=partition)
 
-    write(b"kept", partition=0)
-    for directory in directories[:2]:
+    write(b"kept", b"purged", partition=0)
+    for directory in directories:
         shutil.copytree(directory, tmp_path / directory.name)
     write(b"lost-0", b"lost-1", partition=0)
     write(b"lost-2", b"lost-3", partition=1)
     write(b"intact", partition=2)
+    write(b"lost-4", partition=3)
     import_from_source()
+    DeadLetter.objects.filter(envelope_raw=b"purged").delete()
     kafka_broker.kill()
     try:
-        for directory in directories[:2]:
+        for directory in directories:
             shutil.rmtree(directory)
             shutil.copytree(tmp_path / directory.name, directory)
     finally:
@@ -188,6 +190,7 @@ def test_records_that_replace_imported_ones_get_letters(kafka, kafka_broker, rea
     kafka.producer = Producer({"bootstrap.servers": kafka.servers})
     write(b"new-0", b"new-1", b"new-2", partition=0)
     write(b"new-3", partition=2)
+    write(b"new-6", partition=3)  # This partition is as long as before.
     # In partition 1, the marker of a commit gets the offset of the last imported record.
     producer = Producer({"bootstrap.servers": kafka.servers, "transactional.id": kafka.topic, "log_level": 0})
     producer.init_transactions(TIMEOUT)
@@ -198,10 +201,14 @@ def test_records_that_replace_imported_ones_get_letters(kafka, kafka_broker, rea
 
     eventually(lambda: import_from_source() and not ConnectorState.objects.get().has_backlog, "the import catches up")
 
-    expected = [b"intact", b"kept", *(b"lost-%d" % n for n in range(4)), *(b"new-%d" % n for n in range(6))]
-    assert sorted(bytes(letter.envelope_raw) for letter in import_from_source()) == expected
+    letters = import_from_source()
+    expected = [b"intact", b"kept", *(b"lost-%d" % n for n in range(5)), *(b"new-%d" % n for n in range(7)), b"purged"]
+    assert sorted(bytes(letter.envelope_raw) for letter in letters) == expected
+    copies = [letter for letter in letters if "has_copy" in {warning.code for warning in letter.get_warning_details()}]
+    assert [bytes(letter.envelope_raw) for letter in copies] == [b"purged"]
+    assert get_connector("source").count_pending(ConnectorState.objects.get().cursor) == 0
     health, text = read_sources()
-    assert (health, [f"Partition {number} " in text for number in range(3)]) == ("warning", [True, True, False])
+    assert (health, [f"Partition {number} " in text for number in range(4)]) == ("warning", [True, True, False, True])
 
 
 def test_only_committed_records_are_imported(kafka):
