@@ -71,8 +71,8 @@ class RemoteDashboard:
         self.heartbeat_seconds: float = HEARTBEAT_SECONDS
         self.worker_id: str | None = None
         self.next_upload = 0.0
-        self.uploader = Uploader(self._post, self._refuse, self.spool.contains)
-        self.urgent_uploader = Uploader(self._post, self._refuse, self.spool.contains)
+        self.uploader = Uploader(self._post, self._refuse, self.spool)
+        self.urgent_uploader = Uploader(self._post, self._refuse, self.spool)
         self.deliveries: Deliveries | None = None
         self.last_refusal = self.broker_problem = ""
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from deadletters.client.sending.api import ConnectionLost, RequestFailed
-from deadletters.client.storage.spool import BATCH_BYTES, BATCH_SIZE, Record
+from deadletters.client.storage.spool import BATCH_BYTES, BATCH_SIZE, Record, Spool
 
 ATTEMPTS = 3
 """How many requests in a row must fail, without a clear refusal, before their content is suspected."""
@@ -36,16 +36,13 @@ class Uploader:
     Args:
         post: Makes one request, and deals with the result for each record.
         refuse: Takes a record out of the sequence. It is also given the reason.
-        is_unsent: Tells whether the record with an ID is still waiting or set aside.
+        spool: Holds the records.
     """
 
     def __init__(
-        self,
-        post: Callable[[list[Record]], None],
-        refuse: Callable[[Record, str], None],
-        is_unsent: Callable[[str], bool],
+        self, post: Callable[[list[Record]], None], refuse: Callable[[Record, str], None], spool: Spool
     ) -> None:
-        self.post, self.refuse, self.is_unsent = post, refuse, is_unsent
+        self.post, self.refuse, self.spool = post, refuse, spool
         self.limit, self.failure_count = BATCH_SIZE, 0
         self.is_check_due = False
         self.stored_counts = Counter[str]()
@@ -66,6 +63,7 @@ class Uploader:
                             del remaining[record["record_id"]]
                     if time.monotonic() > deadline:
                         return False
+                self._set_aside_endings(remaining.values())
             self.skipped.clear()
         self.limit, self.failure_count = BATCH_SIZE, 0
         return True
@@ -73,8 +71,14 @@ class Uploader:
     def _is_due(self, record: Record) -> bool:
         # An ending waits for its failure. In one request, the dashboard could refuse the failure and store the ending.
         failure_id = record.get("after")
-        is_early = isinstance(failure_id, str) and self.is_unsent(failure_id)
+        is_early = isinstance(failure_id, str) and self.spool.contains(failure_id)
         return not is_early and record["record_id"] not in self.skipped
+
+    def _set_aside_endings(self, unsent: Iterable[Record]) -> None:
+        """Set aside the endings of refused failures. While records are waiting, the dashboard waits for them too."""
+        for record in unsent:
+            if record["record_id"] not in self.skipped and record.get("after") not in self.skipped:
+                self.spool.set_aside(record)
 
     def _choose_size(self, records: list[Record]) -> int:
         """Return how many records the next request takes. A suspect is sent alone."""

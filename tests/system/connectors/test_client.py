@@ -539,8 +539,8 @@ def test_dashboard_keeps_its_copy_of_a_task_while_the_failure_is_set_aside(start
         service.fail()
         service.step()
     neighbour.step()  # It shares the spool, and has not seen the refusal.
-    assert service.capture.spool.refused_count == 1
     assert TaskDelivery.objects.get().record is not None
+    assert not service.capture.spool.has_records()  # Waiting records would delay the letters of lost tasks.
 
     proxy.before = lambda path, body: None
     service.capture.spool.offer_refused(everything=True)
@@ -558,7 +558,7 @@ def test_ending_is_not_sent_with_a_failure_that_the_dashboard_then_refuses(start
 
     assert service.step() is None
 
-    assert (service.capture.spool.refused_count, TaskDelivery.objects.get().record is not None) == (1, True)
+    assert (service.capture.spool.refused_count, TaskDelivery.objects.get().record is not None) == (2, True)
 
 
 def test_heartbeats_and_claims_that_must_wait_hold_up_no_failure(start, proxy):
