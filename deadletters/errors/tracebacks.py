@@ -193,7 +193,7 @@ def _classify_lines(lines: Sequence[str], in_app_paths: Sequence[str]) -> list[t
 
 
 def _split_java(lines: Sequence[str]) -> list[ChainedException]:
-    """Split the output of `Throwable.printStackTrace`. A suppressed exception stays with the one that has it."""
+    """Split the output of `Throwable.printStackTrace`. Suppressed exceptions are not split off."""
     sections: list[list[str]] = [[]]
     for line in lines:
         if sections[-1] and line.startswith(_JAVA_CAUSE):

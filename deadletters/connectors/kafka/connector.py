@@ -30,7 +30,7 @@ from deadletters.connectors.kafka.headers import (
     to_pairs,
     to_readable,
 )
-from deadletters.connectors.kafka.reader import Reader, TopicCursor
+from deadletters.connectors.kafka.reader import Reader
 from deadletters.connectors.receipts import find_tokens
 from deadletters.core.digests import get_digest
 from queues.core.outcomes import Terminal
@@ -167,7 +167,7 @@ class KafkaConnector(BrokerConnector):
         # Frameworks copy headers to the records that a consumer writes, and other groups can read the same record.
         if recovery and recovery.key_digest == _digest_key(key) and diagnosis.topic in ("", recovery.topic):
             groups = {consumer.group for consumer in self.consumers[topic] if consumer.topic == recovery.topic}
-            if not diagnosis.group and len(groups) > 1:
+            if not diagnosis.group and groups - {str(latest.get(GROUP_HEADER))}:
                 warnings.append(UNKNOWN_GROUP_WARNING)
             elif diagnosis.group in ("", latest.get(GROUP_HEADER)):
                 token = latest.get(TOKEN_HEADER)
@@ -189,7 +189,7 @@ class KafkaConnector(BrokerConnector):
             properties=properties,
             failure=diagnosis.failure or Failure(message=f"A record without an error was found in {topic}."),
             reason=SourceReason.DEAD_LETTER_QUEUE,
-            failed_at=_choose_failure_time(record, diagnosis, reader.topics[topic]),
+            failed_at=_choose_failure_time(record, diagnosis, reader),
             attempts=diagnosis.attempts,
             stream=None if key is None else f"{diagnosis.topic or topic} {key.hex()}",
             imported_from=topic,
@@ -273,7 +273,7 @@ def _identify_original(record: "Message", diagnosis: Diagnosis, headers: Mapping
     """Return the identity and the variant that all dead letters of one record in one consumer group share.
 
     A consumer that stops before it has committed its offset dead-letters the record again. Any producer can write an
-    origin, and a recreated topic repeats its offsets, so the variant has all else that a recovery would send.
+    origin, and a recreated topic repeats its offsets, so the variant includes the key and the headers.
     """
     if not (diagnosis.group and is_topic_name(diagnosis.topic)) or None in (diagnosis.partition, diagnosis.offset):
         return None
@@ -312,10 +312,13 @@ def _build_properties(record: "Message", diagnosis: Diagnosis, *, is_recovery: b
     return {name: value for name, value in properties.items() if value is not None and value is not False}
 
 
-def _choose_failure_time(record: "Message", diagnosis: Diagnosis, cursor: TopicCursor) -> datetime:
+def _choose_failure_time(record: "Message", diagnosis: Diagnosis, reader: Reader) -> datetime:
     """Return a time after that of the partition's previous record, because runs order a key's letters by it."""
     now, milliseconds, partition = time.time(), record.timestamp()[1], str(record.partition())
-    seconds = min(milliseconds / 1000, now) if diagnosis.has_failure_time and milliseconds > 0 else now
+    # A record that is read again must not seem to have failed after the erasure of its subject.
+    uses_timestamp = diagnosis.has_failure_time or reader.may_have_imported(record)
+    seconds = min(milliseconds / 1000, now) if uses_timestamp and milliseconds > 0 else now
+    cursor = reader.topics[str(record.topic())]
     seconds = cursor["failed_at"][partition] = max(seconds, cursor["failed_at"].get(partition, 0) + 0.000_002)
     return datetime.fromtimestamp(seconds, UTC)
 

@@ -67,7 +67,7 @@ class TopicCursor(TypedDict):
         offsets: The next offset of each partition.
         last_records: The `RecordPosition` of the last record that was read from each partition.
         leader_epochs: The leader epoch of each partition when it was last read to its end.
-        rewound_from: The entry of `last_records` when a partition was last rewound to its start.
+        rewound_from: The `RecordPosition` that each partition had reached before its latest rewind.
         failed_at: The latest time of a failure in each partition, in seconds since the epoch.
     """
 
@@ -153,7 +153,7 @@ class Reader:
             self._plan_partition(partition, end)
 
     def _plan_partition(self, partition: Partition, end: int) -> None:
-        """Have a partition read if it has new records or a new leader, starting with its last imported record."""
+        """Add a partition to this pass if it has new records or a new leader. Its last record is then verified."""
         cursor, number = self.topics[partition[0]], str(partition[1])
         last = RecordPosition(*saved) if (saved := cursor["last_records"].get(number)) else None
         if last and last.offset >= self._starts[partition]:  # Otherwise, retention has deleted it.
@@ -180,16 +180,15 @@ class Reader:
 
     def _check_identity(self, topic: str, topic_id: str) -> None:
         saved = self.topics.get(topic)
+        empty = TopicCursor(id=topic_id, offsets={}, last_records={}, leader_epochs={}, rewound_from={}, failed_at={})
+        self.topics[topic] = empty
         if saved and saved["id"] == topic_id:
-            return
-        if saved:
+            self.topics[topic] |= saved
+        elif saved:
             self._add_loss(
                 f'The topic "{topic}" was recreated, and is imported from its beginning. Records that the old topic '
                 "got after its last import are lost."
             )
-        self.topics[topic] = TopicCursor(
-            id=topic_id, offsets={}, last_records={}, leader_epochs={}, rewound_from={}, failed_at={}
-        )
 
     def _check_offset(self, partition: Partition, end: int) -> None:
         """Move a saved offset that is outside of its partition to the start."""
@@ -212,6 +211,7 @@ class Reader:
     def _rewind(self, partition: Partition) -> None:
         cursor, number = self.topics[partition[0]], str(partition[1])
         cursor["offsets"][number] = self._starts[partition]
+        cursor["failed_at"].pop(number, None)
         if last := cursor["last_records"].pop(number, None):
             cursor["rewound_from"][number] = last
 
@@ -261,7 +261,8 @@ class Reader:
         partition, cursor = (topic, number), self.topics[topic]
         position = RecordPosition(offset, self._leader_epochs[partition] if error else event.leader_epoch())
         if last := self._unverified.pop(partition, None):
-            if position.leader_epoch != last.leader_epoch:  # With the same leader, only compaction removes a record.
+            # Compaction can also remove the record, but only another leader can have replaced it.
+            if position.leader_epoch != last.leader_epoch:
                 self._add_loss(
                     f'Partition {number} of "{topic}" no longer has the last record that was imported, and other '
                     "records may have taken its place. It is imported again from its beginning."

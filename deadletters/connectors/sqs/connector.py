@@ -244,7 +244,7 @@ class SQSConnector(BrokerConnector):
                 raise PublishUnconfirmed(f"SQS did not confirm the message: {error}") from error
             raise NotReady(f"SQS cannot be reached: {error}") from error
         except exceptions.ClientError as error:
-            raise _translate_send_error(error, message.destination, was_sent=is_sending) from error
+            raise _translate_send_error(error, message.destination, is_sending=is_sending) from error
 
     def close(self) -> None:
         while self._clients:
@@ -271,14 +271,14 @@ class SQSConnector(BrokerConnector):
         return self._urls[queue]
 
 
-def _translate_send_error(error: exceptions.ClientError, queue: str, *, was_sent: bool) -> Exception:
+def _translate_send_error(error: exceptions.ClientError, queue: str, *, is_sending: bool) -> Exception:
     if _get_code(error) in _TEMPORARY:
         return NotReady(f"SQS is not accepting requests: {error}")
     if _get_code(error) in _MISSING_QUEUE:
         return Terminal(f'There is no SQS queue "{queue}". Choose another destination.')
     if error.response["ResponseMetadata"]["HTTPStatusCode"] < HTTPStatus.INTERNAL_SERVER_ERROR:
         return Terminal(f"SQS refused the message: {error}")
-    if was_sent:  # SQS may have stored the message before it failed.
+    if is_sending:  # SQS may have stored the message before it failed.
         return PublishUnconfirmed(f"SQS did not confirm the message: {error}")
     return NotReady(f"SQS cannot be reached: {error}")
 

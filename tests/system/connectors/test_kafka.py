@@ -10,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from deadletters.connectors.receipts import confirm_recovery
 from deadletters.connectors.registry import get_connector
+from deadletters.erasure.services import erase_subject
 from deadletters.letters import services
 from deadletters.models import ConnectorState, DeadLetter, OperatorAction, RecoveryStatus, RecoveryToken
 from deadletters.payloads.letters import mask_letter, with_contents
@@ -148,17 +149,18 @@ def test_records_that_only_claim_the_same_origin_have_their_own_letters(source):
     assert [letter.occurrence_count for letter in import_from_source()] == [1] * 10
 
 
-def test_failure_without_a_group_does_not_reopen_the_letter_of_one_of_several_groups(source, list_consumers, lea):
-    list_consumers(build_original_consumer(source), build_original_consumer(source, "audit"))
+@pytest.mark.parametrize("groups", [["billing", "audit"], ["audit"]])
+def test_failure_that_may_be_another_groups_does_not_reopen_the_letter(source, list_consumers, lea, groups):
+    list_consumers(build_original_consumer(source))
     source.fail(b"{}", b"k")
     recover_and_drain(import_from_source()[0], lea)
     (record,) = source.consume(source.topic)
 
+    list_consumers(*(build_original_consumer(source, group) for group in groups))
     source.write(b"{}", b"k", record.headers() + build_spring_headers(source.topic, ""))
 
     first, second = import_from_source()
-    assert (first.recovery_status, second.destination) == (RecoveryStatus.REDELIVERED, None)
-    assert "has_copy" in list_warning_codes(second)
+    assert (first.recovery_status, "has_copy" in list_warning_codes(second)) == (RecoveryStatus.REDELIVERED, True)
 
 
 def test_shared_dead_letter_topic_sends_each_letter_to_its_own_group(source, list_consumers):
@@ -256,6 +258,20 @@ def test_reading_a_topic_again_repeats_no_letter_although_its_consumers_have_cha
     ConnectorState.objects.update(cursor=None)
 
     assert [letter.occurrence_count for letter in import_from_source()] == [1, 1, 1]
+
+
+def test_reading_a_partition_again_does_not_bring_back_an_erased_subject(source, settings, admin_user):
+    settings.DEADLETTERS = {**settings.DEADLETTERS, "SUBJECT_RULES": [{"subject": "order", "id": "properties.key"}]}
+    source.write(b"{}", b"erased", [("__connect.errors.topic", source.topic)], partition=0)
+    import_from_source()
+    erase_subject(user=admin_user, subject_type="order", subject_id="erased", reason="request")
+    source.fail(b"{}", b"kept", partition=0)
+    import_from_source()
+    state = ConnectorState.objects.get()
+    state.cursor["topics"][source.dead_letter_topic]["offsets"]["0"] = 10  # The partition has become shorter.
+    state.save()
+
+    assert [letter.subjects.get().id for letter in import_from_source()] == ["kept"]
 
 
 def test_failed_recovery_that_a_restored_database_does_not_know_warns_of_its_copy(source, lea):
