@@ -8,7 +8,7 @@ stored, in `envelope_raw`, and take precedence. If jsonb cannot represent the pa
 import json
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
@@ -125,16 +125,22 @@ def parse_members(line: bytes, *, limits: PayloadLimits) -> Mapping[str, tuple[A
     if not isinstance(_PARSER.parse(text, limits, envelope_depth=1), dict):
         raise PayloadUnreadable("the value is not a JSON object")
     members: dict[str, tuple[Any, bytes]] = {}
-    index = _skip_separator(text, 0)
-    while text.startswith('"', index):
-        key, index = _PARSER.decoder.raw_decode(text, index)
+    for key, value, value_text in iter_members(text, _PARSER.decoder):
         if key in members:
             raise PayloadUnreadable(f'duplicate key "{excerpt(key, 100)}"')
-        start = _skip_separator(text, index)
-        value, end = _PARSER.decoder.raw_decode(text, start)
-        members[key] = (value, text[start:end].encode())
-        index = _skip_separator(text, end)
+        members[key] = (value, value_text.encode())
     return members
+
+
+def iter_members(text: str, decoder: json.JSONDecoder) -> Iterator[tuple[str, Any, str]]:
+    """Yield the key, the value and the value's original text for each member of a valid JSON object."""
+    index = _skip_separator(text, 0)
+    while text.startswith('"', index):
+        key, index = decoder.raw_decode(text, index)
+        start = _skip_separator(text, index)
+        value, end = decoder.raw_decode(text, start)
+        yield key, value, text[start:end]
+        index = _skip_separator(text, end)
 
 
 def _skip_separator(text: str, index: int) -> int:

@@ -1,11 +1,11 @@
 """Take a JSON object apart and put it together, so that the members that are not changed keep their exact text."""
 
 import json
-import re
 from collections.abc import Mapping
 from typing import Any
 
-_SEPARATOR = re.compile(r"[ \t\r\n]*[{:,]?[ \t\r\n]*")
+from queues.core.payloads import iter_members
+
 _DECODER = json.JSONDecoder()
 
 
@@ -22,25 +22,12 @@ def split_object(text: str) -> dict[str, str]:
     """Like `load_object`, with the JSON text of each value."""
     if not load_object(text):
         return {}
-    members = {}
-    position = _skip_separator(text, 0)
     try:
-        while text[position] != "}":
-            name, end = _DECODER.raw_decode(text, position)
-            start = _skip_separator(text, end)
-            _value, end = _DECODER.raw_decode(text, start)
-            members[name] = text[start:end]
-            position = _skip_separator(text, end)
+        return {name: value_text for name, _value, value_text in iter_members(text, _DECODER)}
     except RecursionError:
         return {}
-    return members
 
 
 def join_object(members: Mapping[str, str]) -> str:
     """Reverse `split_object`."""
     return "{" + ",".join(f"{json.dumps(name)}:{text}" for name, text in members.items()) + "}"
-
-
-def _skip_separator(text: str, position: int) -> int:
-    separator = _SEPARATOR.match(text, position)
-    return separator.end() if separator else position

@@ -13,6 +13,7 @@ from typing import Any
 from deadletters.common.failures.failure import Failure
 from deadletters.common.redelivery import remove_failure_headers
 from deadletters.connectors.frameworks import read_report
+from deadletters.connectors.frameworks.reports import get_text
 
 Pairs = Sequence[tuple[str, bytes | None]]
 
@@ -123,13 +124,13 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
     origin: dict[str, Any] = {}
     if prefix:
         origin = {
-            "topic": _get_text(latest, f"{prefix}topic"),
+            "topic": get_text(latest, f"{prefix}topic"),
             "partition": _get_number(latest, f"{prefix}partition"),
             "offset": _get_number(latest, f"{prefix}offset"),
             "timestamp": _get_number(latest, f"{prefix}timestamp"),
         }
     if prefix == _CONNECT:
-        connector = _get_text(latest, f"{prefix}connector.name")
+        connector = get_text(latest, f"{prefix}connector.name")
         failure = _read_exception(latest, f"{prefix}exception.", "class.name")
         return Diagnosis(failure=failure, group=connector and f"connect-{connector}", **origin)
     if prefix == _STREAMS:
@@ -137,7 +138,7 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
     if prefix == _SHARE_GROUP:
         return Diagnosis(
             failure=_read_exception(latest, prefix, "exception"),
-            group=_get_text(latest, f"{prefix}group"),
+            group=get_text(latest, f"{prefix}group"),
             attempts=_get_number(latest, f"{prefix}delivery.count") or 0,
             is_reference=value is None,
             **origin,
@@ -147,7 +148,7 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
     if error_prefix := next((name.partition("exception-")[0] for name in error_headers), ""):
         return Diagnosis(
             failure=_read_exception(latest, f"{error_prefix}exception-", "cause-fqcn", "fqcn"),
-            group=_get_text(latest, _SPRING_GROUP),
+            group=get_text(latest, _SPRING_GROUP),
             # Spring numbers the attempt that would come next.
             attempts=(_get_number(latest, "retry_topic-attempts") or 1) - 1,
             has_failure_time=True,
@@ -157,22 +158,15 @@ def diagnose(names: Sequence[str], latest: Mapping[str, Any], value: bytes | Non
         return Diagnosis(
             failure=report.failure, type=report.type, attempts=report.attempts, has_failure_time=True, **origin
         )
-    return Diagnosis(group=_get_text(latest, _SPRING_GROUP), **origin)
+    return Diagnosis(group=get_text(latest, _SPRING_GROUP), **origin)
 
 
 def _read_exception(headers: Mapping[str, Any], prefix: str, *class_fields: str) -> Failure | None:
-    if trace := _get_text(headers, f"{prefix}stacktrace").strip():  # It starts with the class and the message.
+    if trace := get_text(headers, f"{prefix}stacktrace").strip():  # It starts with the class and the message.
         return Failure.from_stored(trace, None)
-    class_name = next(filter(None, (_get_text(headers, prefix + field) for field in class_fields)), "")
-    message = ": ".join(filter(None, [class_name, _get_text(headers, f"{prefix}message")]))
+    class_name = next(filter(None, (get_text(headers, prefix + field) for field in class_fields)), "")
+    message = ": ".join(filter(None, [class_name, get_text(headers, f"{prefix}message")]))
     return Failure(message=message) if message else None
-
-
-def _get_text(headers: Mapping[str, Any], name: str) -> str:
-    value = headers.get(name)
-    if isinstance(value, bytes):
-        return value.decode(errors="replace")
-    return value if isinstance(value, str) else ""
 
 
 def _get_number(headers: Mapping[str, Any], name: str) -> int | None:
