@@ -158,7 +158,7 @@ class Capture:
         build: The version of the application, or "" if that is unknown.
         find_spools: Lists the spools that may have records of this service, as (directory, is_own).
         uncertain_spools: Spools whose records are reported but not sent, because their owner is unknown.
-        failure_ids: The record IDs of the latest failures, by task ID.
+        failure_ids: The record IDs of the latest failures, by task ID. None if the spool had no room.
         wakeup: Set when a recovery has an outcome, for which a run may be waiting.
     """
 
@@ -177,7 +177,7 @@ class Capture:
         self.find_spools = find_spools
         self.counter = TaskCounter()
         self.uncertain_spools: list[Path] = []
-        self.failure_ids = OrderedDict[str | None, str]()
+        self.failure_ids = OrderedDict[str | None, str | None]()
         self.started_at = time.time()
         self.wakeup = threading.Event()
 

@@ -131,9 +131,11 @@ class Deliveries:
         if delivery.is_reported:
             record = _describe_end(delivery.values, state, has_logged_problem=has_logged_problem)
             # If the record overtook the task's failure, and the machine were then lost, there would be no letter.
-            if failure_id := self.capture.failure_ids.get(task_id):
+            if failure_id := self.capture.failure_ids.get(task_id, ""):
                 record["after"] = failure_id
-            self.capture.spool.add(record)
+            # If the spool had no room for the failure, the dashboard's copy is all that is left of the task.
+            if failure_id is not None or state != states.FAILURE:
+                self.capture.spool.add(record)
             if _has_run_long(delivery.request()):
                 self.long_tasks.add(task_name)
         slot, delivery.slot = delivery.slot, None

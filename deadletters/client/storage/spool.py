@@ -79,8 +79,8 @@ class Spool:
         self._refusals: dict[str, tuple[float, float]] = {}
         """The interval and the time of the next offer, for each record that this process has had refused."""
 
-    def add(self, record: Record, *, sync: bool = False) -> str:
-        """Store a record, in memory if the disk cannot be written, and return its ID. Without room, log its loss.
+    def add(self, record: Record, *, sync: bool = False) -> str | None:
+        """Store a record, in memory if the disk cannot be written, and return its ID, or None if there is no room.
 
         The record outlives the process. With `sync`, it also outlives a power cut. Otherwise it is about to be sent,
         and waiting for the disk would hold up the whole worker. A failure is sent in order, at the pace that the
@@ -94,13 +94,13 @@ class Spool:
             content = json.dumps({**record, "decoded": None}).encode()
         if self._size + len(content) > limit:
             self._drop(record, f"the spool has reached max_spool_bytes ({self.max_bytes:,})")
-            return name
+            return None
         try:
             self._write(name, content, sync=sync, temporary_name=name)
         except OSError as error:
             if sum(map(len, self._unwritten.copy().values())) >= MAX_UNWRITTEN_BYTES:
                 self._drop(record, f"the spool cannot be written ({error})")
-                return name
+                return None
             self._unwritten[name] = content
             self._note_write_error(error)
         self._size += len(content)

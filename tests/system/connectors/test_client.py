@@ -561,6 +561,18 @@ def test_ending_is_not_sent_with_a_failure_that_the_dashboard_then_refuses(start
     assert (service.capture.spool.refused_count, TaskDelivery.objects.get().record is not None) == (2, True)
 
 
+@pytest.mark.parametrize(("state", "is_kept"), [("FAILURE", True), ("SUCCESS", False)])
+def test_dashboard_keeps_its_copy_of_a_task_whose_failure_a_full_spool_has_lost(start, state, is_kept):
+    service = start(max_spool_bytes=5_000)
+    delivery = service.run_task(service.fail("x" * 10_000))
+    service.step()
+
+    service.deliveries.end(delivery, state)
+    service.step()
+
+    assert (service.capture.spool.count_dropped(), TaskDelivery.objects.get().record is not None) == (1, is_kept)
+
+
 def test_heartbeats_and_claims_that_must_wait_hold_up_no_failure(start, proxy):
     service = start()
     service.step()
