@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Self
 from django.utils.translation import gettext_lazy as _
 
 from deadletters.common.failures.warnings import WarningCode
-from deadletters.models import RecoveryStatus
+from deadletters.models import HoldReason, RecoveryStatus
 
 OPEN, RECOVERING, HELD = RecoveryStatus.PENDING, RecoveryStatus.RECOVERING, RecoveryStatus.HELD
 RECOVERED, GIVEN_UP = RecoveryStatus.RECOVERED, RecoveryStatus.PERMANENTLY_FAILED
@@ -288,15 +288,8 @@ class Decision(StrEnum):
     INACTIVE = "inactive"  # Recovered or redelivered, so it does not wait.
 
 
-HOLD_REASONS = (
-    Decision.RESTORED,
-    Decision.INSPECT,
-    Decision.REFUSED,
-    Decision.NEEDS_BUILD,
-    Decision.NO_OUTCOME,
-    Decision.EXHAUSTED,
-)
-"""The values of `DeadLetter.hold_reason`. Of two that apply, a letter keeps the one that comes first here."""
+HOLD_REASONS = tuple(Decision(reason) for reason in HoldReason)
+"""The decision for each value of `DeadLetter.hold_reason`, in the order of their precedence."""
 
 AUTOMATIC_DECISIONS = (
     *(Decision.DUE, Decision.REQUESTED, Decision.SCHEDULED, Decision.IN_RUN, Decision.SUSPENDED),

@@ -28,7 +28,7 @@ from deadletters.filters.fields import (
     parse_uuid,
 )
 from deadletters.filters.pagination import Cursor
-from deadletters.lifecycle import HOLD_REASONS
+from deadletters.models import HoldReason
 from queues.core.messages import find_stream_ids
 from queues.core.outcomes import Cause, FailureReason
 from queues.masking.text import mask_subject
@@ -46,15 +46,7 @@ REASONS = {
 OTHER_SOURCES = "other"
 """The `source` value that selects every source not in `SOURCES`. Other programs can store any source name."""
 
-_HOLD_LABELS = {
-    "restored": _("Database restored"),
-    "inspect": _("Needs inspection"),
-    "refused": _("Recovery refused"),
-    "needs_build": _("Needs a new build"),
-    "no_outcome": _("No outcome"),
-    "exhausted": _("Policy exhausted"),
-}
-HOLDS = {reason.value: _HOLD_LABELS[reason] for reason in HOLD_REASONS}
+HOLDS = dict(HoldReason.choices)
 AGAIN = {"yes": _("Yes")}
 SEARCHABLE = {"yes": _("Yes"), "no": _("No")}
 

@@ -70,6 +70,17 @@ class Disposition(models.IntegerChoices):
     MARK_PERMANENTLY_FAILED = 3, gettext_lazy("Give up")
 
 
+class HoldReason(models.TextChoices):
+    """Why the system holds a letter. Of two reasons that apply, a letter keeps the one that comes first here."""
+
+    RESTORED = "restored", gettext_lazy("Database restored")
+    INSPECT = "inspect", gettext_lazy("Needs inspection")
+    REFUSED = "refused", gettext_lazy("Recovery refused")
+    NEEDS_BUILD = "needs_build", gettext_lazy("Needs a new build")
+    NO_OUTCOME = "no_outcome", gettext_lazy("No outcome")
+    EXHAUSTED = "exhausted", gettext_lazy("Policy exhausted")
+
+
 WAIT_KEY_SQL = (
     f"(left(message_type, {TYPE_PREFIX}) || ' ' || source_table || ' ' || recovery_status::text"
     " || operator_disposition::text || (next_recovery_at IS NULL)::text || (warnings IS NULL)::text"
@@ -120,7 +131,7 @@ class DeadLetter(models.Model):
         source_reason: The `SourceReason` of the latest failure, if its source gave one.
         duplicate_of: If the letter was given up as a duplicate, the letter whose identical call succeeded.
         last_event: The `lifecycle.Event` of the latest transition, or None if there has been none.
-        hold_reason: One of `lifecycle.HOLD_REASONS`. A hold by an operator or a group is a disposition instead. A
+        hold_reason: A `HoldReason`. A hold by an operator or a group is a disposition instead. A
             recovering or given-up letter keeps its reason, in case it is withdrawn or reopened.
         last_failed_at: The latest time at which an imported message failed, by its consumer's clock.
         dequeued_at: When the original message failed for the last time, or was found in a dead-letter queue. The
